@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::{Stream, TryStreamExt};
-use mainstem_storage::{Batch, GroupId, Kept, Pin, StateStore, StorageError};
+use mainstem_storage::{Batch, Durability, GroupId, Pin, StateStore, StorageError};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, LogIdOptionExt, RaftSnapshotBuilder};
 use parking_lot::Mutex;
@@ -16,13 +16,13 @@ use crate::lag;
 use crate::log_store::GroupLog;
 use crate::machine::{Machine, Reply};
 use crate::shared::Shared;
-use crate::snapshot::{self, View};
+use crate::snapshot::{self, SnapshotView};
 use crate::types::{Data, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
 
 /// Applies committed entries to the state machine.
 pub struct Applier {
     group: GroupId,
-    kept: Kept,
+    durability: Durability,
     log: GroupLog,
     state: Arc<dyn StateStore>,
     machine: Arc<dyn Machine>,
@@ -32,9 +32,9 @@ pub struct Applier {
     /// The last entry and membership that the state machine has applied.
     applied: Applied,
     /// The last entry covered by a checkpoint.
-    written: Option<LogId>,
+    checkpointed: Option<LogId>,
     /// Bytes applied since the last snapshot request.
-    since_snapshot: u64,
+    bytes_since_snapshot: u64,
     snapshot: Arc<Mutex<Option<SnapshotMeta>>>,
 }
 
@@ -47,9 +47,9 @@ pub struct Export {
 }
 
 /// Arguments of [`Applier::new`].
-pub struct Parts {
+pub struct ApplierParts {
     pub group: GroupId,
-    pub kept: Kept,
+    pub durability: Durability,
     pub log: GroupLog,
     pub state: Arc<dyn StateStore>,
     pub machine: Arc<dyn Machine>,
@@ -78,10 +78,10 @@ pub fn read_applied(state: &dyn StateStore, group: GroupId) -> Result<Applied, S
 }
 
 impl Applier {
-    pub fn new(parts: Parts) -> Result<Applier, StorageError> {
-        let Parts {
+    pub fn new(parts: ApplierParts) -> Result<Applier, StorageError> {
+        let ApplierParts {
             group,
-            kept,
+            durability,
             log,
             state,
             machine,
@@ -98,16 +98,16 @@ impl Applier {
         let snapshot = applied.last.is_some().then(|| meta(&applied));
         Ok(Applier {
             group,
-            kept,
+            durability,
             log,
             state,
             machine,
             flusher,
             options,
             shared,
-            written: applied.last,
+            checkpointed: applied.last,
             applied,
-            since_snapshot: 0,
+            bytes_since_snapshot: 0,
             snapshot: Arc::new(Mutex::new(snapshot)),
         })
     }
@@ -124,7 +124,7 @@ impl Applier {
         let reply = match entry.payload {
             EntryPayload::Blank => Box::new(()),
             EntryPayload::Normal(Data(data)) => {
-                self.since_snapshot += data.len() as u64;
+                self.bytes_since_snapshot += data.len() as u64;
                 self.machine.apply(entry.log_id.index, &data)?
             }
             EntryPayload::Membership(membership) => {
@@ -145,17 +145,17 @@ impl Applier {
         self.applied.last
     }
 
-    pub async fn write_back_if_due(&mut self) -> Result<(), StorageError> {
+    pub async fn checkpoint_if_due(&mut self) -> Result<(), StorageError> {
         if self.machine.dirty_bytes() >= self.options.dirty_bytes {
             self.checkpoint().await?;
         }
-        if self.since_snapshot
+        if self.bytes_since_snapshot
             >= self
                 .options
                 .snapshot_bytes
-                .min(lag::purge_bytes(&*self.log.store()))
+                .min(lag::purge_threshold(&*self.log.store()))
         {
-            self.since_snapshot = 0;
+            self.bytes_since_snapshot = 0;
             self.shared.snapshot_due.notify_one();
         }
         Ok(())
@@ -167,10 +167,10 @@ impl Applier {
         let Some(last) = self.applied.last else {
             return Ok(());
         };
-        if self.written == Some(last) {
+        if self.checkpointed == Some(last) {
             return Ok(());
         }
-        self.log.durable(last.index).await?;
+        self.log.wait_durable(last.index).await?;
         let mut batch = Batch::default();
         self.machine.checkpoint(&mut batch)?;
         batch.put(
@@ -180,18 +180,18 @@ impl Applier {
         // Write on a blocking thread, so that a full disk or a write stall does not block the other groups on this thread.
         let state = self.state.clone();
         #[allow(clippy::disallowed_methods, reason = "one at a time for each of a few groups")]
-        let written = tokio::task::spawn_blocking(move || state.write(batch)).await;
-        written.unwrap_or_else(|_| Err(StorageError::Io("state write task failed".into())))?;
+        let checkpointed = tokio::task::spawn_blocking(move || state.write(batch)).await;
+        checkpointed.unwrap_or_else(|_| Err(StorageError::Io("state write task failed".into())))?;
         self.machine.written();
-        self.written = Some(last);
+        self.checkpointed = Some(last);
         Ok(())
     }
 
     /// Takes a point-in-time view of the state, to send to another replica as a snapshot.
-    pub async fn view(&mut self) -> Result<View, StorageError> {
+    pub async fn snapshot_view(&mut self) -> Result<SnapshotView, StorageError> {
         self.checkpoint().await?;
         let (log, state) = (self.log.store(), self.state.clone());
-        snapshot::view(log, state, self.group, self.applied.clone()).await
+        snapshot::take_view(log, state, self.group, self.applied.clone()).await
     }
 
     pub async fn export(&mut self) -> Result<Export, StorageError> {
@@ -207,12 +207,12 @@ impl Applier {
     }
 
     /// Replaces the state with the staged snapshot.
-    async fn replace(&mut self, last: Option<LogId>) -> Result<(), StorageError> {
+    async fn install_staged(&mut self, last: Option<LogId>) -> Result<(), StorageError> {
         let (log, state) = (self.log.store(), self.state.clone());
-        let (group, kept) = (self.group, self.kept);
+        let (group, durability) = (self.group, self.durability);
         #[allow(clippy::disallowed_methods, reason = "one at a time for each of a few groups")]
         let installed =
-            tokio::task::spawn_blocking(move || snapshot::install(&log, &state, group, kept)).await;
+            tokio::task::spawn_blocking(move || snapshot::install(&log, &state, group, durability)).await;
         let (applied, pin) =
             installed.unwrap_or_else(|_| Err(StorageError::Io("snapshot installation failed".into())))?;
         if applied.last != last {
@@ -229,19 +229,19 @@ impl Applier {
                 .set_applied_leader(last.leader_id.term, last.leader_id.node_id);
         }
         self.shared.set_applied(last.next_index());
-        self.written = last;
-        self.since_snapshot = 0;
+        self.checkpointed = last;
+        self.bytes_since_snapshot = 0;
         *self.snapshot.lock() = Some(meta(&applied));
         self.applied = applied;
         Ok(())
     }
 
     /// Writes a checkpoint and flushes it to disk.
-    pub async fn save(&mut self) -> Result<(), StorageError> {
+    pub async fn durable_checkpoint(&mut self) -> Result<(), StorageError> {
         self.checkpoint().await?;
-        match self.kept {
-            Kept::Memory => Ok(()),
-            Kept::Synced | Kept::Async => self.flusher.flush().await,
+        match self.durability {
+            Durability::Memory => Ok(()),
+            Durability::Synced | Durability::Async => self.flusher.flush().await,
         }
     }
 }
@@ -256,7 +256,7 @@ fn meta(applied: &Applied) -> SnapshotMeta {
 impl RaftStateMachine<Types> for Applier {
     /// The rows in the state store are the snapshot, so openraft needs no separate data.
     type SnapshotData = ();
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         Ok((self.applied.last, self.applied.membership.clone()))
@@ -271,7 +271,7 @@ impl RaftStateMachine<Types> for Applier {
             if let Some(responder) = responder {
                 responder.send(reply);
             }
-            self.write_back_if_due()
+            self.checkpoint_if_due()
                 .await
                 .map_err(|error| self.shared.fail(error))?;
             // Entries are large. Yield after each, so that proposers can submit the next ones and the disk does not idle.
@@ -280,12 +280,12 @@ impl RaftStateMachine<Types> for Applier {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let checkpoint = self.checkpoint().await;
-        Builder {
+        SnapshotBuilder {
             checkpoint,
             meta: meta(&self.applied),
-            kept: self.kept,
+            durability: self.durability,
             flusher: self.flusher.clone(),
             shared: self.shared.clone(),
             snapshot: self.snapshot.clone(),
@@ -293,7 +293,7 @@ impl RaftStateMachine<Types> for Applier {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, (): ()) -> Result<(), io::Error> {
-        let replaced = self.replace(meta.last_log_id).await;
+        let replaced = self.install_staged(meta.last_log_id).await;
         replaced.map_err(|error| self.shared.fail(error))?;
         tracing::info!(group = self.group.0, "snapshot installed");
         Ok(())
@@ -306,19 +306,19 @@ impl RaftStateMachine<Types> for Applier {
 }
 
 /// Flushes a checkpoint to disk. It then counts as a snapshot, and the log before it may be purged.
-pub struct Builder {
+pub struct SnapshotBuilder {
     checkpoint: Result<(), StorageError>,
     meta: SnapshotMeta,
-    kept: Kept,
+    durability: Durability,
     flusher: Flusher,
     shared: Arc<Shared>,
     snapshot: Arc<Mutex<Option<SnapshotMeta>>>,
 }
 
-impl Builder {
+impl SnapshotBuilder {
     async fn build(&mut self) -> Result<SnapshotMeta, StorageError> {
         self.checkpoint.clone()?;
-        if self.kept != Kept::Memory {
+        if self.durability != Durability::Memory {
             self.flusher.flush().await?;
         }
         *self.snapshot.lock() = Some(self.meta.clone());
@@ -326,7 +326,7 @@ impl Builder {
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {

@@ -28,12 +28,12 @@ pub enum StartError {
     #[error(
         "the state of group {group} is at entry {applied}, but its log ends at {last}: the log is truncated"
     )]
-    Behind { group: u32, applied: u64, last: u64 },
+    LogTruncated { group: u32, applied: u64, last: u64 },
     /// The state needs entries that have been purged from the log.
     #[error(
         "the state of group {group} needs entry {applied}, but its log begins at {first}: the state is stale"
     )]
-    Old { group: u32, applied: u64, first: u64 },
+    StaleState { group: u32, applied: u64, first: u64 },
     /// The log lacks entries that this node acknowledged to the group's leader.
     #[error(
         "the log of group {group} ends at entry {last}, but this node had acknowledged entry \
@@ -45,8 +45,8 @@ pub enum StartError {
         last: u64,
     },
     /// The group's stored data cannot be decoded.
-    #[error("group {group}: {what}")]
-    Invalid { group: u32, what: String },
-    #[error("group {group}: {what}")]
-    Raft { group: u32, what: String },
+    #[error("group {group}: {reason}")]
+    Invalid { group: u32, reason: String },
+    #[error("group {group}: {reason}")]
+    Raft { group: u32, reason: String },
 }

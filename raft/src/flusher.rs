@@ -4,33 +4,33 @@ use std::sync::Arc;
 
 use mainstem_storage::{StateStore, StorageError};
 
-use crate::rounds::Rounds;
+use crate::coalesce::Coalescer;
 
 /// Flushes the state store. Callers that arrive during a flush share the next one.
 #[derive(Clone)]
 pub struct Flusher {
     state: Arc<dyn StateStore>,
-    rounds: Arc<Rounds<Result<(), StorageError>>>,
+    flushes: Arc<Coalescer<Result<(), StorageError>>>,
 }
 
 impl Flusher {
     pub fn new(state: Arc<dyn StateStore>) -> Flusher {
         Flusher {
             state,
-            rounds: Rounds::new(),
+            flushes: Coalescer::new(),
         }
     }
 
     /// Returns once all earlier writes are durable.
     pub async fn flush(&self) -> Result<(), StorageError> {
-        let not_ended = || Err(StorageError::Io("flush task failed".into()));
+        let task_failed = || Err(StorageError::Io("flush task failed".into()));
         let state = self.state.clone();
         let flush = move || {
             let state = state.clone();
             #[allow(clippy::disallowed_methods, reason = "one at a time for the node")]
             let flushed = tokio::task::spawn_blocking(move || state.flush());
-            async move { flushed.await.unwrap_or_else(|_| not_ended()) }
+            async move { flushed.await.unwrap_or_else(|_| task_failed()) }
         };
-        self.rounds.join(flush).await.unwrap_or_else(not_ended)
+        self.flushes.join(flush).await.unwrap_or_else(task_failed)
     }
 }

@@ -17,25 +17,25 @@ use openraft::raft::ClientWriteResult;
 use tokio::sync::{oneshot, watch};
 
 use crate::apply::{Applier, Export};
+use crate::disk_full::CAUGHT_UP_BYTES;
+use crate::enqueue::{Enqueued, enqueue_now};
 use crate::error::ProposeError;
-use crate::floor;
-use crate::full::CURRENT_BYTES;
 use crate::inbound::Member;
 use crate::log_store::GroupLog;
 use crate::machine::Reply;
 use crate::peer::GroupNetwork;
-use crate::queue::{Begun, begin};
 use crate::read::{ReadError, Reads};
-use crate::recall::{Circle, Recall};
+use crate::rejoin::{Rejoin, RejoinPeers};
+use crate::retention;
 use crate::role::{self, Role};
 use crate::shared::Shared;
-use crate::snapshot::Incoming;
+use crate::snapshot::SnapshotReceiver;
 use crate::types::{Data, NodeId, Raft, Types};
 
 /// Time to wait for a snapshot or purge before triggering it again.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_millis(500);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time that a proposal keeps waiting for its outcome after this node loses leadership. The next leader may still commit it.
-const OUTCOME_PATIENCE: Duration = Duration::from_secs(3);
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A group's progress. Each index is exclusive: one past the last stored, committed or applied entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,15 +61,15 @@ pub struct Group {
 struct Running {
     raft: Raft,
     reads: Arc<Reads>,
-    incoming: Arc<Incoming>,
+    incoming: Arc<SnapshotReceiver>,
     network: GroupNetwork,
     /// The group was started standalone, so leadership and reads need no quorum.
-    is_alone: bool,
+    is_standalone: bool,
 }
 
 /// A proposal that is being submitted to openraft's queue.
-type Sending = Begun<Result<(), Fatal<Types>>>;
-type Answer = oneshot::Receiver<ClientWriteResult<Types>>;
+type Submission = Enqueued<Result<(), Fatal<Types>>>;
+type ReplyReceiver = oneshot::Receiver<ClientWriteResult<Types>>;
 
 impl Group {
     /// Creates a group on a read-only store. It has replayed its log and accepts no proposals.
@@ -87,19 +87,14 @@ impl Group {
         id: GroupId,
         raft: Raft,
         network: GroupNetwork,
-        is_alone: bool,
-        incoming: Arc<Incoming>,
+        is_standalone: bool,
+        incoming: Arc<SnapshotReceiver>,
         log: Arc<dyn LogStore>,
         shared: Arc<Shared>,
     ) -> Group {
-        let (sender, role) = watch::channel(role::look(&raft, &shared).0);
-        tokio::spawn(role::follow(
-            raft.clone(),
-            shared.clone(),
-            network.clone(),
-            sender,
-        ));
-        tokio::spawn(keep(raft.clone(), shared.clone()));
+        let (sender, role) = watch::channel(role::current(&raft, &shared).0);
+        tokio::spawn(role::track(raft.clone(), shared.clone(), network.clone(), sender));
+        tokio::spawn(snapshot_loop(raft.clone(), shared.clone()));
         let reads = Reads::new(raft.clone(), shared.clone(), network.clone());
         Group {
             id,
@@ -108,7 +103,7 @@ impl Group {
                 reads,
                 incoming,
                 network,
-                is_alone,
+                is_standalone,
             }),
             role,
             log,
@@ -118,13 +113,13 @@ impl Group {
 
     /// Updates the peers from which an in-memory replica recovers its state after a restart. Until the first call, those passed
     /// to `join` apply.
-    pub fn set_circle(&self, circle: Circle) {
+    pub fn set_rejoin_peers(&self, peers: RejoinPeers) {
         let network = self
             .running
             .as_ref()
             .and_then(|running| running.network.network.as_ref());
         if let Some(Ok(member)) = network.map(|network| network.any_member(self.id)) {
-            member.recall.set_circle(circle);
+            member.rejoin.set_peers(peers);
         }
     }
 
@@ -136,7 +131,7 @@ impl Group {
             .as_ref()
             .and_then(|running| running.network.network.as_ref());
         let member = network.and_then(|network| network.any_member(self.id).ok());
-        member.is_some_and(|member| member.recall.is_lost())
+        member.is_some_and(|member| member.rejoin.is_lost())
     }
 
     /// Whether this replica should be [discarded](crate::Groups::discard) to free space for a snapshot. That is safe because a
@@ -154,20 +149,20 @@ impl Group {
             .and_then(|running| running.network.network.as_ref());
         let end = self.log.bounds(self.id).next;
         let is_current =
-            |lag: u64| lag == 0 || self.log.bytes(self.id, end.saturating_sub(lag)..end) <= CURRENT_BYTES;
+            |lag: u64| lag == 0 || self.log.bytes(self.id, end.saturating_sub(lag)..end) <= CAUGHT_UP_BYTES;
         network.is_some_and(|network| network.full_peers.spare_bytes(id).is_none())
             && self.lag().get(&id).copied().flatten().is_some_and(is_current)
     }
 
     /// Returns the handle through which peers' requests reach this group.
-    pub(crate) fn as_member(&self, log: &GroupLog, recall: &Arc<Recall>) -> Option<Member> {
+    pub(crate) fn as_member(&self, log: &GroupLog, rejoin: &Arc<Rejoin>) -> Option<Member> {
         self.running.as_ref().map(|running| Member {
             raft: running.raft.clone(),
             shared: self.shared.clone(),
             reads: running.reads.clone(),
             incoming: running.incoming.clone(),
             log: log.clone(),
-            recall: recall.clone(),
+            rejoin: rejoin.clone(),
         })
     }
 
@@ -180,12 +175,12 @@ impl Group {
     }
 
     /// Waits until all entries below `next` are applied, or the group stops.
-    pub(crate) async fn applied(&self, next: u64) {
+    pub(crate) async fn wait_applied(&self, next: u64) {
         let Some((raft, last)) = self.raft().zip(next.checked_sub(1)) else {
             return;
         };
         let mut server = raft.server_metrics();
-        let applied = self.shared.applied_past(last);
+        let applied = self.shared.wait_applied(last);
         tokio::pin!(applied);
         loop {
             tokio::select! {
@@ -216,7 +211,7 @@ impl Group {
         if self.shared.failure().is_some() {
             return Err(ReadError::Stopped);
         }
-        if running.is_alone {
+        if running.is_standalone {
             // A standalone group applies each entry before acknowledging it.
             return Ok(());
         }
@@ -229,21 +224,21 @@ impl Group {
     /// Unshared data with [`TRAILER_BYTES`](crate::TRAILER_BYTES) of spare capacity is not copied. Callers should batch, because
     /// the fixed cost per entry outweighs the cost per byte.
     pub fn propose(&self, data: Bytes) -> impl Future<Output = Result<Reply, ProposeError>> + Send + use<> {
-        let handed_over = self.hand_over(data);
-        let is_alone = self.running.as_ref().is_none_or(|running| running.is_alone);
-        let role = (!is_alone).then(|| self.role.clone());
+        let submitted = self.submit(data);
+        let is_standalone = self.running.as_ref().is_none_or(|running| running.is_standalone);
+        let role = (!is_standalone).then(|| self.role.clone());
         async move {
-            let (sending, answer) = handed_over?;
-            sending.wait().await.map_err(|_| ProposeError::Stopped)?;
-            let answer = match role {
-                None => answer.await,
+            let (submission, reply) = submitted?;
+            submission.wait().await.map_err(|_| ProposeError::Stopped)?;
+            let reply = match role {
+                None => reply.await,
                 Some(role) => tokio::select! {
                     biased;
-                    answer = answer => answer,
-                    () = given_up(role) => return Err(ProposeError::Unknown),
+                    reply = reply => reply,
+                    () = outcome_timeout(role) => return Err(ProposeError::Unknown),
                 },
             };
-            match answer {
+            match reply {
                 Ok(Ok(applied)) => Ok(applied.data),
                 Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(ProposeError::NotLeader),
                 Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
@@ -251,7 +246,7 @@ impl Group {
         }
     }
 
-    fn hand_over(&self, data: Bytes) -> Result<(Sending, Answer), ProposeError> {
+    fn submit(&self, data: Bytes) -> Result<(Submission, ReplyReceiver), ProposeError> {
         if let Some(reason @ StorageError::ReadOnly(_)) = self.log.is_full() {
             return Err(ProposeError::Refused(reason));
         }
@@ -259,14 +254,14 @@ impl Group {
         if self.shared.failure().is_some() {
             return Err(ProposeError::Stopped);
         }
-        let (responder, answer) = ProgressResponder::complete_only();
-        let sending = begin(async move { raft.client_write_ff(Data(data), Some(responder)).await });
+        let (responder, reply) = ProgressResponder::complete_only();
+        let submission = enqueue_now(async move { raft.client_write_ff(Data(data), Some(responder)).await });
         if let Some(raft) = self.raft() {
-            self.shared.rest.end(raft);
+            self.shared.quiescence.wake(raft);
         }
-        match sending {
-            Begun::Done(Err(_)) => Err(ProposeError::Stopped),
-            sending => Ok((sending, answer)),
+        match submission {
+            Enqueued::Ready(Err(_)) => Err(ProposeError::Stopped),
+            submission => Ok((submission, reply)),
         }
     }
 
@@ -280,7 +275,7 @@ impl Group {
                 .needs_full_peer(&running.raft)
                 .then_some(StorageError::Full {
                     free_bytes: 0,
-                    mark_bytes: 1,
+                    min_free_bytes: 1,
                 })
         })
     }
@@ -289,14 +284,15 @@ impl Group {
     /// that earlier leaders committed, and while a quorum responds to it.
     pub fn is_leader(&self) -> bool {
         let leads = self.running.as_ref().is_some_and(|running| {
-            running.raft.is_leader() && (running.is_alone || role::look(&running.raft, &self.shared).0.leads)
+            running.raft.is_leader()
+                && (running.is_standalone || role::current(&running.raft, &self.shared).0.leads)
         });
         leads && self.failure().is_none()
     }
 
     /// Whether the group is idle and this replica's timers are stopped.
-    pub fn rests(&self) -> bool {
-        self.shared.rest.is_on()
+    pub fn is_quiescent(&self) -> bool {
+        self.shared.quiescence.is_quiescent()
     }
 
     /// The fatal error that stopped the group. `None` if it is running or was shut down normally.
@@ -326,7 +322,7 @@ impl Group {
     pub async fn snapshot(&self) -> Result<(), StorageError> {
         let Some(raft) = self.raft() else { return Ok(()) };
         let applied = self.shared.applied();
-        if !cover(raft, applied).await {
+        if !ensure_snapshot(raft, applied).await {
             return Err(self.stopped());
         }
         self.purge(applied).await
@@ -334,14 +330,14 @@ impl Group {
 
     async fn purge(&self, applied: u64) -> Result<(), StorageError> {
         let Some(raft) = self.raft() else { return Ok(()) };
-        let floor = || floor::floor(raft, &self.shared);
+        let floor = || retention::retention_floor(raft, &self.shared);
         let Some(last) = applied.min(floor()).checked_sub(1) else {
             return Ok(());
         };
         loop {
             raft.trigger().purge_log(last).await.map_err(|_| self.stopped())?;
-            let wait = raft.wait(Some(SNAPSHOT_PATIENCE));
-            let purged = wait.metrics(|now| now.purged.next_index() > last, "the log is purged");
+            let wait = raft.wait(Some(SNAPSHOT_TIMEOUT));
+            let purged = wait.metrics(|metrics| metrics.purged.next_index() > last, "the log is purged");
             match purged.await {
                 Ok(_) => return Ok(()),
                 // The floor has dropped: another replica still needs these entries, so they are purged later.
@@ -357,7 +353,10 @@ impl Group {
     pub async fn shutdown(&self) {
         let Some(running) = &self.running else { return };
         let raft = &running.raft;
-        if let Err(error) = self.with_applier(|applier| Box::pin(applier.save())).await {
+        if let Err(error) = self
+            .with_applier(|applier| Box::pin(applier.durable_checkpoint()))
+            .await
+        {
             tracing::warn!(group = self.id.0, %error, "failed to save state: the log will be replayed on restart");
         }
         if let Err(error) = raft.shutdown().await {
@@ -380,7 +379,7 @@ impl Group {
 
     async fn with_applier<F>(&self, work: F) -> Result<(), StorageError>
     where
-        F: for<'a> FnOnce(&'a mut Applier) -> Working<'a> + Send + 'static,
+        F: for<'a> FnOnce(&'a mut Applier) -> ApplierFuture<'a> + Send + 'static,
     {
         let Some(raft) = self.raft() else { return Ok(()) };
         raft.with_state_machine(work).await.map_err(|_| self.stopped())?
@@ -392,26 +391,26 @@ impl Group {
     }
 }
 
-type Working<'a> = Pin<Box<dyn Future<Output = Result<(), StorageError>> + Send + 'a>>;
+type ApplierFuture<'a> = Pin<Box<dyn Future<Output = Result<(), StorageError>> + Send + 'a>>;
 
 /// Completes `OUTCOME_TIMEOUT` after this node loses leadership, when a pending proposal's outcome is declared unknown.
-async fn given_up(mut role: watch::Receiver<Role>) {
+async fn outcome_timeout(mut role: watch::Receiver<Role>) {
     let term = role.borrow().term;
     // An error means that the group has stopped.
     let _ = role.wait_for(|role| !role.leads || role.term != term).await;
-    tokio::time::sleep(OUTCOME_PATIENCE).await;
+    tokio::time::sleep(OUTCOME_TIMEOUT).await;
 }
 
 /// Ensures that a snapshot covers all entries below `applied`. Returns `false` if the group has stopped.
-async fn cover(raft: &Raft, applied: u64) -> bool {
+async fn ensure_snapshot(raft: &Raft, applied: u64) -> bool {
     loop {
         // Openraft ignores this trigger while it is building a snapshot, so retry until one covers `applied`.
         if raft.trigger().snapshot().await.is_err() {
             return false;
         }
-        let wait = raft.wait(Some(SNAPSHOT_PATIENCE));
+        let wait = raft.wait(Some(SNAPSHOT_TIMEOUT));
         let built = wait.metrics(
-            |now| now.snapshot.next_index() >= applied,
+            |metrics| metrics.snapshot.next_index() >= applied,
             "everything that was applied is durable",
         );
         match built.await {
@@ -423,14 +422,16 @@ async fn cover(raft: &Raft, applied: u64) -> bool {
 }
 
 /// Builds snapshots when they are due and purges the log that they cover, until the group stops.
-async fn keep(raft: Raft, shared: Arc<Shared>) {
+async fn snapshot_loop(raft: Raft, shared: Arc<Shared>) {
     loop {
         shared.snapshot_due.notified().await;
         let applied = shared.applied();
-        if !cover(&raft, applied).await {
+        if !ensure_snapshot(&raft, applied).await {
             return;
         }
-        let last = applied.min(floor::floor(&raft, &shared)).checked_sub(1);
+        let last = applied
+            .min(retention::retention_floor(&raft, &shared))
+            .checked_sub(1);
         if let Some(last) = last {
             if raft.trigger().purge_log(last).await.is_err() {
                 return;

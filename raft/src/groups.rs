@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use mainstem_storage::{Batch, GroupId, Kept, LogStore, Pin, StateStore, StorageError};
+use mainstem_storage::{Batch, Durability, GroupId, LogStore, Pin, StateStore, StorageError};
 use mainstem_transport::Transport;
 use openraft::error::Fatal;
 use openraft::{Config, LogIdOptionExt, SnapshotPolicy};
 
-use crate::apply::{Applier, Parts};
-use crate::begin::{begin, lead};
+use crate::apply::{Applier, ApplierParts};
+use crate::bootstrap::{become_leader, bootstrap_group};
 use crate::error::StartError;
 use crate::flusher::Flusher;
 use crate::group::Group;
@@ -20,12 +20,12 @@ use crate::log_store::GroupLog;
 use crate::machine::Machine;
 use crate::network::Network;
 use crate::peer::GroupNetwork;
-use crate::recall::{self, Circle, End, Recall, Recalling};
-use crate::rest;
+use crate::quiescence;
+use crate::rejoin::{self, Rejoin, RejoinOutcome, RejoinPeers, RejoinTask};
 use crate::retire;
 use crate::runtime;
 use crate::shared::Shared;
-use crate::snapshot::{self, Incoming, Pace};
+use crate::snapshot::{self, RateLimiter, SnapshotReceiver};
 use crate::types::{NodeId, Raft, Types};
 
 /// Heartbeat interval in milliseconds. The heartbeat goes out on the first tick after it, which is every second tick.
@@ -34,9 +34,9 @@ const HEARTBEAT_MS: u64 = 110;
 const HEARTBEAT_GAP_MS: u64 = 100;
 /// Minimum and maximum election timeout. A follower campaigns after the leader lease (the maximum) plus a random time in this
 /// range without contact.
-const ELECTION_MS: (u64, u64) = (500, 700);
+const ELECTION_TIMEOUT_MS: (u64, u64) = (500, 700);
 /// Maximum entries per log append or replication request. Their total size is limited separately.
-const ENTRIES_AT_ONCE: u64 = 512;
+const MAX_BATCH_ENTRIES: u64 = 512;
 
 /// Settings shared by all groups of a node.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ pub struct Options {
     /// replicas that lag most get a snapshot instead. Live data does not count, because it is retained anyway.
     pub max_lag_bytes: u64,
     /// Time without writes after which a group stops its timers, until the next write.
-    pub rest_after: Duration,
+    pub quiesce_after: Duration,
     /// Seeds random choices such as election timeouts, together with `node_id`. `None` uses a random seed.
     pub seed: Option<u64>,
 }
@@ -66,7 +66,7 @@ impl Default for Options {
             snapshot_bytes: 128 << 20,
             snapshot_send_bytes_per_s: 64 << 20,
             max_lag_bytes: 8 << 30,
-            rest_after: Duration::from_secs(5),
+            quiesce_after: Duration::from_secs(5),
             seed: None,
         }
     }
@@ -93,10 +93,13 @@ impl Groups {
     ) -> Result<Arc<Groups>, StorageError> {
         let flusher = Flusher::new(state.clone());
         let network = transport.map(|transport| {
-            let network = Network::new(transport.clone(), Pace::new(options.snapshot_send_bytes_per_s));
+            let network = Network::new(
+                transport.clone(),
+                RateLimiter::new(options.snapshot_send_bytes_per_s),
+            );
             inbound::serve(&transport, &network);
-            lag::watch(&network, &log, options);
-            rest::watch(&network, options.rest_after);
+            lag::spawn_monitor(&network, &log, options);
+            quiescence::spawn_monitor(&network, options.quiesce_after);
             network
         });
         Ok(Arc::new(Groups {
@@ -110,22 +113,22 @@ impl Groups {
 
     /// Opens the group's log and completes any snapshot installation or removal that a crash interrupted. An in-memory group
     /// starts empty, so its leftover rows are deleted. Open the group's state machine only after this call.
-    pub fn open(self: &Arc<Groups>, id: GroupId, kept: Kept) -> Result<Opening, StartError> {
-        self.log.open_group(id, kept)?;
+    pub fn open(self: &Arc<Groups>, id: GroupId, durability: Durability) -> Result<PendingGroup, StartError> {
+        self.log.open_group(id, durability)?;
         let mut pins = vec![self.log.pin(id)?];
         if !self.is_read_only() {
-            retire::recover(&self.log, &self.state, id, kept)?;
-            pins.extend(snapshot::recover(&self.log, &self.state, id, kept)?);
+            retire::recover(&self.log, &self.state, id, durability)?;
+            pins.extend(snapshot::recover(&self.log, &self.state, id, durability)?);
         }
-        if kept == Kept::Memory && !self.is_read_only() {
+        if durability == Durability::Memory && !self.is_read_only() {
             let mut batch = Batch::default();
             batch.delete_range(id.0.to_be_bytes(), (id.0 + 1).to_be_bytes());
             self.state.write(batch)?;
         }
-        Ok(Opening {
+        Ok(PendingGroup {
             groups: self.clone(),
             id,
-            kept,
+            durability,
             _pins: pins,
         })
     }
@@ -134,10 +137,10 @@ impl Groups {
     pub async fn start(
         self: &Arc<Groups>,
         id: GroupId,
-        kept: Kept,
+        durability: Durability,
         machine: Arc<dyn Machine>,
     ) -> Result<Arc<Group>, StartError> {
-        self.open(id, kept)?.start(machine).await
+        self.open(id, durability)?.start(machine).await
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
@@ -146,15 +149,15 @@ impl Groups {
 }
 
 /// A group whose log is open but which has no state machine yet.
-pub struct Opening {
+pub struct PendingGroup {
     groups: Arc<Groups>,
     id: GroupId,
-    kept: Kept,
+    durability: Durability,
     /// Blocks cleaning until the state machine exists and can report which entries are live.
     _pins: Vec<Pin>,
 }
 
-impl Opening {
+impl PendingGroup {
     /// Starts a standalone group, with this node as its only voter. Returns once this node is the leader and has applied all
     /// committed entries.
     ///
@@ -166,12 +169,12 @@ impl Opening {
             return prepared.replay().await;
         }
         let next = prepared.next;
-        prepared.check_whole()?;
+        prepared.check_log_not_truncated()?;
         let id = prepared.id;
-        let config = config(id, true, true).map_err(|what| StartError::Raft { group: id.0, what })?;
+        let config = config(id, true, true).map_err(|reason| StartError::Raft { group: id.0, reason })?;
         let (raft, group) = prepared.run(config, true).await?;
         let node_id = *raft.node_id();
-        finish(id, &raft, lead(&raft, node_id, next).await).await?;
+        shut_down_on_error(id, &raft, become_leader(&raft, node_id, next).await).await?;
         Ok(group)
     }
 
@@ -186,61 +189,67 @@ impl Opening {
     pub async fn join(
         self,
         machine: Arc<dyn Machine>,
-        circle: impl Into<Circle>,
+        peers: impl Into<RejoinPeers>,
     ) -> Result<Arc<Group>, StartError> {
-        let circle = circle.into();
-        let kept = self.kept;
+        let peers = peers.into();
+        let durability = self.durability;
         let prepared = self.prepare(machine)?;
         if prepared.is_read_only() {
             return prepared.replay().await;
         }
-        prepared.check_whole()?;
+        prepared.check_log_not_truncated()?;
         let (id, committed) = (prepared.id, prepared.log.committed());
         let (network, log) = (prepared.groups.network.clone(), prepared.log.clone());
-        let own = prepared.groups.options.node_id;
+        let own_id = prepared.groups.options.node_id;
         // An in-memory group without other members has no peers to recover from.
-        let is_blank = kept == Kept::Memory
-            && recall::has_begun(&*prepared.groups.state, id)?
-            && circle.asked.iter().flatten().any(|member| *member != own);
-        let founders = circle.founders.clone();
-        let recall = Recall::new(is_blank, circle);
-        let config = config(id, false, !is_blank).map_err(|what| StartError::Raft { group: id.0, what })?;
+        let lost_state = durability == Durability::Memory
+            && rejoin::mark_joined(&*prepared.groups.state, id)?
+            && peers.voter_sets.iter().flatten().any(|member| *member != own_id);
+        let initial_voters = peers.initial_voters.clone();
+        let rejoin = Rejoin::new(lost_state, peers);
+        let config =
+            config(id, false, !lost_state).map_err(|reason| StartError::Raft { group: id.0, reason })?;
         let (raft, group) = prepared.run(config, false).await?;
-        if let (Some(network), Some(member)) = (&network, group.as_member(&log, &recall)) {
+        if let (Some(network), Some(member)) = (&network, group.as_member(&log, &rejoin)) {
             network.add(id, member);
         }
-        let Some(network) = network.filter(|_| is_blank) else {
-            finish(id, &raft, begin(&raft, founders).await).await?;
-            group.applied(committed.next_index()).await;
+        let Some(network) = network.filter(|_| lost_state) else {
+            shut_down_on_error(id, &raft, bootstrap_group(&raft, initial_voters).await).await?;
+            group.wait_applied(committed.next_index()).await;
             return Ok(group);
         };
-        let recalling = Recalling {
+        let task = RejoinTask {
             group: id,
             raft,
             log,
             network,
-            recall,
+            rejoin,
         };
         tokio::spawn(async move {
-            let end = recalling.run().await;
-            let founders = recalling.recall.circle().founders;
-            if end == End::Forgotten
-                && let Err(error) = begin(&recalling.raft, founders).await
+            let outcome = task.run().await;
+            let initial_voters = task.rejoin.peers().initial_voters;
+            if outcome == RejoinOutcome::AllBlank
+                && let Err(error) = bootstrap_group(&task.raft, initial_voters).await
             {
                 tracing::warn!(group = id.0, error, "failed to reinitialize group");
             }
         });
-        group.applied(committed.next_index()).await;
+        group.wait_applied(committed.next_index()).await;
         Ok(group)
     }
 
     fn prepare(self, machine: Arc<dyn Machine>) -> Result<Prepared, StartError> {
-        let Opening { groups, id, kept, .. } = self;
+        let PendingGroup {
+            groups,
+            id,
+            durability,
+            ..
+        } = self;
         let shared = Arc::new(Shared::new(id));
-        let log = GroupLog::open(groups.log.clone(), id, kept, shared.clone())?;
-        let applier = Applier::new(Parts {
+        let log = GroupLog::open(groups.log.clone(), id, durability, shared.clone())?;
+        let applier = Applier::new(ApplierParts {
             group: id,
-            kept,
+            durability,
             log: log.clone(),
             state: groups.state.clone(),
             machine,
@@ -249,7 +258,7 @@ impl Opening {
             shared: shared.clone(),
         })?;
         let next = log.last()?.next_index();
-        check_joined(id, &applier, groups.log.bounds(id).first)?;
+        check_state_not_stale(id, &applier, groups.log.bounds(id).first)?;
         Ok(Prepared {
             groups,
             id,
@@ -279,11 +288,11 @@ impl Prepared {
 
     /// Fails if the applied or committed index is beyond the log. Both refer only to durable entries, so the log must have been
     /// truncated.
-    fn check_whole(&self) -> Result<(), StartError> {
+    fn check_log_not_truncated(&self) -> Result<(), StartError> {
         let needed = self.applier.applied().max(self.log.committed()).next_index();
         if needed > self.next {
             let last = self.next.saturating_sub(1);
-            return Err(StartError::Behind {
+            return Err(StartError::LogTruncated {
                 group: self.id.0,
                 applied: needed - 1,
                 last,
@@ -308,7 +317,7 @@ impl Prepared {
         Ok(Arc::new(group))
     }
 
-    async fn run(self, config: Arc<Config>, is_alone: bool) -> Result<(Raft, Arc<Group>), StartError> {
+    async fn run(self, config: Arc<Config>, is_standalone: bool) -> Result<(Raft, Arc<Group>), StartError> {
         let node_id = self.groups.options.node_id;
         let network = GroupNetwork {
             network: self.groups.network.clone(),
@@ -320,15 +329,15 @@ impl Prepared {
         let raft = runtime::seeded(seed ^ (node_id << 32) ^ u64::from(self.id.0), starting).await;
         let raft = raft.map_err(|error| StartError::Raft {
             group: self.id.0,
-            what: error.to_string(),
+            reason: error.to_string(),
         })?;
         let (log, state) = (self.groups.log.clone(), self.groups.state.clone());
-        let incoming = Incoming::new(self.id, state, self.groups.flusher.clone());
+        let incoming = SnapshotReceiver::new(self.id, state, self.groups.flusher.clone());
         let group = Group::running(
             self.id,
             raft.clone(),
             network,
-            is_alone,
+            is_standalone,
             incoming,
             log,
             self.shared,
@@ -350,18 +359,18 @@ fn start_raft(
 }
 
 /// Shuts Raft down and returns the error if `started` is a failure.
-async fn finish(id: GroupId, raft: &Raft, started: Result<(), String>) -> Result<(), StartError> {
-    let Err(what) = started else { return Ok(()) };
+async fn shut_down_on_error(id: GroupId, raft: &Raft, started: Result<(), String>) -> Result<(), StartError> {
+    let Err(reason) = started else { return Ok(()) };
     // The start error is the one to report.
     let _ = raft.shutdown().await;
-    Err(StartError::Raft { group: id.0, what })
+    Err(StartError::Raft { group: id.0, reason })
 }
 
 /// Fails if the applied state ends before the log begins. The log is purged only up to durable state, so such state is stale.
-fn check_joined(id: GroupId, applier: &Applier, first: u64) -> Result<(), StartError> {
+fn check_state_not_stale(id: GroupId, applier: &Applier, first: u64) -> Result<(), StartError> {
     let applied = applier.applied().next_index();
     if applied < first {
-        return Err(StartError::Old {
+        return Err(StartError::StaleState {
             group: id.0,
             applied,
             first,
@@ -370,20 +379,20 @@ fn check_joined(id: GroupId, applier: &Applier, first: u64) -> Result<(), StartE
     Ok(())
 }
 
-fn config(id: GroupId, is_alone: bool, elects: bool) -> Result<Arc<Config>, String> {
+fn config(id: GroupId, is_standalone: bool, can_campaign: bool) -> Result<Arc<Config>, String> {
     let config = Config {
         cluster_name: format!("group-{}", id.0),
         // A sole voter needs no timers: there are no heartbeats or competing candidates.
-        enable_tick: !is_alone,
-        enable_heartbeat: !is_alone,
-        enable_elect: elects,
+        enable_tick: !is_standalone,
+        enable_heartbeat: !is_standalone,
+        enable_elect: can_campaign,
         heartbeat_interval: HEARTBEAT_MS,
         heartbeat_min_interval: Some(HEARTBEAT_GAP_MS),
-        election_timeout_min: ELECTION_MS.0,
-        election_timeout_max: ELECTION_MS.1,
+        election_timeout_min: ELECTION_TIMEOUT_MS.0,
+        election_timeout_max: ELECTION_TIMEOUT_MS.1,
         enable_pre_vote: Some(true),
-        max_payload_entries: ENTRIES_AT_ONCE,
-        max_append_entries: Some(ENTRIES_AT_ONCE),
+        max_payload_entries: MAX_BATCH_ENTRIES,
+        max_append_entries: Some(MAX_BATCH_ENTRIES),
         snapshot_policy: SnapshotPolicy::Never,
         // Never purge automatically after a snapshot: lagging replicas may need the entries.
         max_in_snapshot_log_to_keep: u64::MAX,

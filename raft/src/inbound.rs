@@ -7,24 +7,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use mainstem_storage::GroupId;
-use mainstem_transport::{Answer, Handler, NodeId, Service, Transport};
+use mainstem_transport::{Handler, NodeId, Responder, Service, Transport};
 use openraft::LogIdOptionExt;
 use openraft::error::RaftError;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 
+use crate::enqueue::{Enqueued, enqueue_now};
 use crate::log_store::GroupLog;
 use crate::network::Network;
-use crate::queue::{Begun, begin};
 use crate::read::Reads;
-use crate::recall::{self, Known, Recall};
-use crate::rollback::{self, Led};
+use crate::rejoin::{self, Rejoin, ReplicaStatus};
+use crate::rollback::{self, LeaderReport};
 use crate::shared::Shared;
-use crate::snapshot::{Incoming, Snapshots};
+use crate::snapshot::{SnapshotHandler, SnapshotReceiver};
 use crate::types::{Raft, Types};
-use crate::wire::{self, Answered, Append, Appended, Ask, Beat, Part, Refusal};
+use crate::wire::{
+    self, AppendRequest, AppendResponse, ControlRequest, Heartbeat, PeerResult, Refusal, WireValue,
+};
 
 /// Maximum wait for one group's heartbeat response, so that it cannot hold up the other responses in the batch.
-const BEAT_PATIENCE: Duration = Duration::from_millis(200);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The handle through which peers' requests reach this node's replica of a group.
 #[derive(Clone)]
@@ -32,40 +34,43 @@ pub struct Member {
     pub raft: Raft,
     pub shared: Arc<Shared>,
     pub reads: Arc<Reads>,
-    pub incoming: Arc<Incoming>,
+    pub incoming: Arc<SnapshotReceiver>,
     pub log: GroupLog,
-    pub recall: Arc<Recall>,
+    pub rejoin: Arc<Rejoin>,
 }
 
 impl Member {
     /// Enqueues an append with openraft immediately, which preserves the order of requests.
-    fn append(&self, append: Append) -> Begun<Answered<Appended>> {
+    fn append(&self, append: AppendRequest) -> Enqueued<PeerResult<AppendResponse>> {
         let raft = self.raft.clone();
         let has_entries = !append.entries.is_empty();
-        let begun = begin(async move { raft.append_entries(append).await.map_err(stopped) });
+        let enqueued = enqueue_now(async move { raft.append_entries(append).await.map_err(stopped) });
         if has_entries {
             // Resume timers only after enqueuing the entries. Otherwise the quiescent period could trigger an election timeout.
-            self.shared.rest.end(&self.raft);
+            self.shared.quiescence.wake(&self.raft);
         }
-        begun
+        enqueued
     }
 
-    fn beat(&self, beat: Beat) -> impl Future<Output = Answered<Appended>> + Send + use<> {
-        let answer = self.append(Append {
-            vote: beat.vote,
-            prev_log_id: beat.prev,
+    fn on_heartbeat(
+        &self,
+        heartbeat: Heartbeat,
+    ) -> impl Future<Output = PeerResult<AppendResponse>> + Send + use<> {
+        let response = self.append(AppendRequest {
+            vote: heartbeat.vote,
+            prev_log_id: heartbeat.prev,
             entries: Vec::new(),
-            leader_commit: beat.commit,
+            leader_commit: heartbeat.commit,
         });
         let shared = self.shared.clone();
         async move {
-            let answer = tokio::time::timeout(BEAT_PATIENCE, answer.wait()).await;
-            let answer = answer.map_err(|_| Refusal::Late)??;
-            if answer.is_success() {
-                shared.set_floor(beat.floor);
-                shared.rest.hear();
+            let response = tokio::time::timeout(HEARTBEAT_TIMEOUT, response.wait()).await;
+            let response = response.map_err(|_| Refusal::TimedOut)??;
+            if response.is_success() {
+                shared.set_retention_floor(heartbeat.floor);
+                shared.quiescence.on_heartbeat();
             }
-            Ok(answer)
+            Ok(response)
         }
     }
 }
@@ -80,22 +85,23 @@ where
 /// Registers the handlers for appends, control requests and snapshots. Each has its own stream, so that they do not block each
 /// other.
 pub fn serve(transport: &Transport, network: &Arc<Network>) {
-    let entries = Entries(Arc::downgrade(network));
+    let entries = AppendHandler(Arc::downgrade(network));
     transport.serve(Service::Append, Arc::new(entries));
-    let asks = Asks(Arc::downgrade(network));
-    transport.serve(Service::Beat, Arc::new(asks));
-    let snapshots = Snapshots(Arc::downgrade(network));
+    let control = ControlHandler(Arc::downgrade(network));
+    transport.serve(Service::Beat, Arc::new(control));
+    let snapshots = SnapshotHandler(Arc::downgrade(network));
     transport.serve(Service::Snapshot, Arc::new(snapshots));
 }
 
 /// Handles AppendEntries requests.
-struct Entries(Weak<Network>);
+struct AppendHandler(Weak<Network>);
 
-impl Handler for Entries {
+impl Handler for AppendHandler {
     fn message(&self, _from: NodeId, _body: Bytes) {}
 
-    fn request(&self, from: NodeId, body: Bytes, answer: Answer) {
-        let send = move |appended: &Answered<Appended>| answer.send(wire::encode_answer(appended));
+    fn request(&self, from: NodeId, body: Bytes, responder: Responder) {
+        let send =
+            move |appended: &PeerResult<AppendResponse>| responder.send(wire::encode_response(appended));
         let Some(network) = self.0.upgrade() else {
             return send(&Err(Refusal::NoGroup));
         };
@@ -112,9 +118,9 @@ impl Handler for Entries {
                 let bytes = body.len() as u64;
                 let unstored = network.unstored_bytes.load(Ordering::Relaxed) + bytes;
                 if !append.entries.is_empty()
-                    && member.defers(group, append.prev_log_id.next_index(), unstored)
+                    && member.should_defer(group, append.prev_log_id.next_index(), unstored)
                 {
-                    return send(&Err(Refusal::Late));
+                    return send(&Err(Refusal::TimedOut));
                 }
                 network.unstored_bytes.fetch_add(bytes, Ordering::Relaxed);
                 member.append(append).then(move |appended| {
@@ -126,122 +132,147 @@ impl Handler for Entries {
         }
     }
 
-    fn up(&self, peer: NodeId) {
+    fn on_connected(&self, peer: NodeId) {
         if let Some(network) = self.0.upgrade() {
-            network.woken(peer);
+            network.on_peer_connected(peer);
         }
     }
 }
 
 /// Handles heartbeats, votes and other requests that must not queue behind appends.
-struct Asks(Weak<Network>);
+struct ControlHandler(Weak<Network>);
 
-impl Handler for Asks {
+impl Handler for ControlHandler {
     fn message(&self, from: NodeId, body: Bytes) {
         if let Some(network) = self.0.upgrade() {
-            network.full_peers.received(from, &body);
+            network.full_peers.on_notice(from, &body);
         }
     }
 
-    fn request(&self, from: NodeId, body: Bytes, answer: Answer) {
+    fn request(&self, from: NodeId, body: Bytes, responder: Responder) {
         let Some(network) = self.0.upgrade() else {
             return;
         };
-        match wire::decode_ask(&body) {
-            Ok(Ask::Beats(beats)) => answer_beats(&network, beats, answer),
-            Ok(Ask::Rest(beats)) => {
-                let agrees = |beat: &Beat| network.member(beat.group).is_ok_and(|member| member.agree(beat));
-                send::<Vec<bool>>(answer, &Ok(beats.iter().map(agrees).collect()));
+        match wire::decode_control(&body) {
+            Ok(ControlRequest::Heartbeats(heartbeats)) => handle_heartbeats(&network, heartbeats, responder),
+            Ok(ControlRequest::Quiesce(heartbeats)) => {
+                let agrees = |heartbeat: &Heartbeat| {
+                    network
+                        .member(heartbeat.group)
+                        .is_ok_and(|member| member.try_quiesce(heartbeat))
+                };
+                respond::<Vec<bool>>(responder, &Ok(heartbeats.iter().map(agrees).collect()));
             }
-            Ok(Ask::Vote {
+            Ok(ControlRequest::Vote {
                 group,
                 request,
-                is_pre,
-            }) => answer_vote(&network, group, request, is_pre, answer),
-            Ok(Ask::Transfer { group, request }) => answer_transfer(&network, group, request, answer),
-            Ok(Ask::ReadIndex(group)) => answer_read_index(&network, group, answer),
-            Ok(Ask::Known(group)) => {
-                let member = network.any_member(group);
-                let known = member.and_then(|member| recall::say(&member.log, &member.recall));
-                send::<Known>(answer, &known);
+                is_pre_vote,
+            }) => handle_vote(&network, group, request, is_pre_vote, responder),
+            Ok(ControlRequest::Transfer { group, request }) => {
+                handle_transfer(&network, group, request, responder)
             }
-            Ok(Ask::Led) => send::<Vec<Led>>(answer, &Ok(rollback::say(&network, from))),
+            Ok(ControlRequest::ReadIndex(group)) => handle_read_index(&network, group, responder),
+            Ok(ControlRequest::ReplicaStatus(group)) => {
+                let member = network.any_member(group);
+                let status = member.and_then(|member| rejoin::local_status(&member.log, &member.rejoin));
+                respond::<ReplicaStatus>(responder, &status);
+            }
+            Ok(ControlRequest::LeaderReports) => {
+                respond::<Vec<LeaderReport>>(responder, &Ok(rollback::leader_reports(&network, from)))
+            }
             Err(error) => {
                 tracing::warn!(peer = from, %error, "malformed request");
-                send::<u64>(answer, &Err(Refusal::Malformed));
+                respond::<u64>(responder, &Err(Refusal::Malformed));
             }
         }
     }
 }
 
-fn send<T: Part>(answer: Answer, answered: &Answered<T>) {
-    answer.send(wire::encode_answer(answered));
+fn respond<T: WireValue>(responder: Responder, response: &PeerResult<T>) {
+    responder.send(wire::encode_response(response));
 }
 
-fn answer_beats(network: &Network, beats: Vec<Beat>, answer: Answer) {
-    let answers: Vec<_> = beats
+fn handle_heartbeats(network: &Network, heartbeats: Vec<Heartbeat>, responder: Responder) {
+    let responses: Vec<_> = heartbeats
         .into_iter()
-        .map(|beat| network.member(beat.group).map(|member| member.beat(beat)))
-        .map(|begun| async { begun?.await })
+        .map(|heartbeat| {
+            network
+                .member(heartbeat.group)
+                .map(|member| member.on_heartbeat(heartbeat))
+        })
+        .map(|enqueued| async { enqueued?.await })
         .collect();
-    tokio::spawn(async move { send(answer, &Ok(join_all(answers).await)) });
+    tokio::spawn(async move { respond(responder, &Ok(join_all(responses).await)) });
 }
 
-fn answer_vote(network: &Network, group: GroupId, request: VoteRequest<Types>, is_pre: bool, answer: Answer) {
+fn handle_vote(
+    network: &Network,
+    group: GroupId,
+    request: VoteRequest<Types>,
+    is_pre_vote: bool,
+    responder: Responder,
+) {
     let member = network.member(group);
     tokio::spawn(async move {
         let vote = async {
             let member = member?;
             if !may_vote_by_log(&member)
                 || request.last_log_id < member.log.discarded()
-                || !member.recall.may_vote(request.last_log_id.as_ref())
+                || !member.rejoin.may_vote(request.last_log_id.as_ref())
             {
                 return Err(Refusal::NoGroup);
             }
             let raft = member.raft;
-            let voted = if is_pre {
+            let voted = if is_pre_vote {
                 raft.pre_vote(request).await
             } else {
                 raft.vote(request).await
             };
             voted.map_err(stopped)
         };
-        send(answer, &vote.await);
+        respond(responder, &vote.await);
     });
 }
 
 /// A replica that was removed and added again may have forgotten acknowledgements, so it votes only once it has a log. Exempt
 /// are initial voters, which never had a log, and rejoining in-memory replicas, whose votes `Rejoin` restricts.
 fn may_vote_by_log(member: &Member) -> bool {
-    if !member.log.is_new() || !member.recall.may_lead() {
+    if !member.log.is_new() || !member.rejoin.may_lead() {
         return true;
     }
-    let founders = member.recall.circle().founders;
-    founders.is_empty() || founders.contains_key(member.raft.node_id())
+    let initial_voters = member.rejoin.peers().initial_voters;
+    initial_voters.is_empty() || initial_voters.contains_key(member.raft.node_id())
 }
 
-fn answer_transfer(network: &Network, group: GroupId, request: TransferLeaderRequest<Types>, answer: Answer) {
+fn handle_transfer(
+    network: &Network,
+    group: GroupId,
+    request: TransferLeaderRequest<Types>,
+    responder: Responder,
+) {
     let member = network.member(group);
     tokio::spawn(async move {
-        let taken = async {
+        let accepted = async {
             let member = member?;
-            if !member.recall.may_lead() {
+            if !member.rejoin.may_lead() {
                 return Ok(false);
             }
             if request.to_node_id() == member.raft.node_id() {
-                member.shared.rest.end(&member.raft);
+                member.shared.quiescence.wake(&member.raft);
             }
-            let taken = member.raft.handle_transfer_leader(request).await;
-            taken.map(|taken| taken.is_ok()).map_err(|_| Refusal::Stopped)
+            let accepted = member.raft.handle_transfer_leader(request).await;
+            accepted
+                .map(|accepted| accepted.is_ok())
+                .map_err(|_| Refusal::Stopped)
         };
-        send(answer, &taken.await);
+        respond(responder, &accepted.await);
     });
 }
 
-fn answer_read_index(network: &Network, group: GroupId, answer: Answer) {
+fn handle_read_index(network: &Network, group: GroupId, responder: Responder) {
     let member = network.member(group);
     tokio::spawn(async move {
         let index = async { member?.reads.local_index().await.ok_or(Refusal::NotLeader) };
-        send(answer, &index.await);
+        respond(responder, &index.await);
     });
 }

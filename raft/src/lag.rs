@@ -15,19 +15,19 @@ use std::time::Duration;
 use mainstem_storage::{GroupId, LogStore};
 use openraft::async_runtime::watch::WatchReceiver;
 
-use crate::floor::{Follower, floor, followers};
 use crate::groups::Options;
 use crate::inbound::Member;
 use crate::network::Network;
+use crate::retention::{Follower, followers, retention_floor};
 use crate::role;
-use crate::stall::Stalls;
+use crate::stall::StallDetector;
 use crate::types::NodeId;
-use crate::wire::Beat;
+use crate::wire::Heartbeat;
 
 /// Interval between checks. A new leader has heard from all healthy followers by its second check.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while the log grows and free space is low.
-const QUICK_LOOK: Duration = Duration::from_millis(200);
+const LOW_SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Kept for lagging replicas even on a full disk: a healthy follower may be that far behind.
 const MIN_LAG_BYTES: u64 = 4 << 20;
@@ -35,81 +35,82 @@ const MIN_LAG_BYTES: u64 = 4 << 20;
 const MIN_PURGE_BYTES: u64 = 256 << 10;
 
 /// Returns the log size that may accumulate before a purge, given the free space.
-pub fn purge_bytes(log: &dyn LogStore) -> u64 {
-    (log.room().free_bytes / 16).max(MIN_PURGE_BYTES)
+pub fn purge_threshold(log: &dyn LogStore) -> u64 {
+    (log.free_space().free_bytes / 16).max(MIN_PURGE_BYTES)
 }
 
 /// The log retained for each replica, by group. Measured sizes are in descending order.
-type Kept<T> = BTreeMap<GroupId, Vec<Of<T>>>;
+type LagByGroup<T> = BTreeMap<GroupId, Vec<ReplicaLag<T>>>;
 /// A replica and the log retained for it. The ID `None` stands for all replicas of a group led by another node.
-type Of<T> = (Option<NodeId>, T);
+type ReplicaLag<T> = (Option<NodeId>, T);
 /// A set of replicas, identified as in [`ReplicaLag`].
-type Replicas = BTreeSet<(GroupId, Option<NodeId>)>;
+type ReplicaSet = BTreeSet<(GroupId, Option<NodeId>)>;
 
 /// Spawns the task that checks the lag of all groups until the network or the log is dropped.
-pub fn watch(network: &Arc<Network>, log: &Arc<dyn LogStore>, options: Options) {
-    let mut watch = Watch {
+pub fn spawn_monitor(network: &Arc<Network>, log: &Arc<dyn LogStore>, options: Options) {
+    let mut monitor = LagMonitor {
         network: Arc::downgrade(network),
         log: Arc::downgrade(log),
         options,
-        before: Replicas::default(),
-        let_go: Replicas::default(),
+        over_limit: ReplicaSet::default(),
+        abandoned: ReplicaSet::default(),
 
-        told: BTreeMap::new(),
-        stalls: Stalls::default(),
+        announced_floors: BTreeMap::new(),
+        stalls: StallDetector::default(),
         applied: 0,
     };
     tokio::spawn(async move {
-        while let Some(interval) = watch.look().await {
+        while let Some(interval) = monitor.check().await {
             tokio::time::sleep(interval).await;
         }
     });
 }
 
-struct Watch {
+struct LagMonitor {
     network: Weak<Network>,
     log: Weak<dyn LogStore>,
     options: Options,
     /// Replicas that were over the limit at the last check.
-    before: Replicas,
+    over_limit: ReplicaSet,
     /// Replicas for which no log is retained as of the last check.
-    let_go: Replicas,
+    abandoned: ReplicaSet,
     /// The floor last announced for each group.
-    told: BTreeMap<GroupId, u64>,
-    stalls: Stalls,
+    announced_floors: BTreeMap<GroupId, u64>,
+    stalls: StallDetector,
     /// The sum of all applied indexes at the last check.
     applied: u64,
 }
 
-impl Watch {
+impl LagMonitor {
     /// Returns the time until the next check, or `None` at shutdown.
-    async fn look(&mut self) -> Option<Duration> {
+    async fn check(&mut self) -> Option<Duration> {
         let (network, log) = (self.network.upgrade()?, self.log.upgrade()?);
         network.announce_if_full(&*log);
         self.stalls.check(&network);
         let members = network.members();
-        let free_bytes = log.room().free_bytes;
+        let free_bytes = log.free_space().free_bytes;
         let lag = members.iter().map(|(group, member)| {
             (
                 *group,
-                kept(&*log, *group, member, |follower| follower.counts_from),
+                retained(&*log, *group, member, |follower| follower.lag_start),
             )
         });
-        let mut now = excess(&log, lag.collect(), self.options.max_lag_bytes).await;
+        let mut exceeding = replicas_over_limit(&log, lag.collect(), self.options.max_lag_bytes).await;
         let on_disk = members
             .iter()
-            .filter(|(_, member)| member.log.kept() != mainstem_storage::Kept::Memory)
-            .map(|(group, member)| (*group, kept(&*log, *group, member, |follower| follower.next)));
+            .filter(|(_, member)| member.log.durability() != mainstem_storage::Durability::Memory)
+            .map(|(group, member)| (*group, retained(&*log, *group, member, |follower| follower.next)));
         // A third of the current free space equals a quarter of the space that would be free without the retained log.
-        let no_space = excess(&log, on_disk.collect(), (free_bytes / 3).max(MIN_LAG_BYTES)).await;
-        now.extend(&no_space);
-        now.extend(overflowing(&network, &members));
-        let let_go: Replicas = self.before.intersection(&now).copied().collect();
-        self.before = now;
+        let no_space =
+            replicas_over_limit(&log, on_disk.collect(), (free_bytes / 3).max(MIN_LAG_BYTES)).await;
+        exceeding.extend(&no_space);
+        exceeding.extend(followers_without_space(&network, &members));
+        let abandoned: ReplicaSet = self.over_limit.intersection(&exceeding).copied().collect();
+        self.over_limit = exceeding;
         for (group, member) in members.iter() {
-            let of_group = let_go.iter().filter(|(of, _)| of == group);
+            let of_group = abandoned.iter().filter(|(owner, _)| owner == group);
             let ids: BTreeSet<NodeId> = of_group.filter_map(|(_, id)| *id).collect();
-            let is_new = |id: &&NodeId| !self.let_go.contains(&(*group, Some(**id)));
+            let is_new = |id: &&NodeId| !self.abandoned.contains(&(*group, Some(**id)));
             for id in ids.iter().filter(is_new) {
                 tracing::warn!(
                     group = group.0,
@@ -123,56 +124,57 @@ impl Watch {
                     .min((free_bytes / 4 / members.len() as u64).max(MIN_PURGE_BYTES)),
                 false => 1,
             };
-            member.shared.followers.let_go(ids);
+            member.shared.followers.set_abandoned(ids);
             member
                 .shared
                 .followers
-                .ignore_leader(no_space.contains(&(*group, None)));
-            self.purge(&*log, *group, member, min_bytes);
-            self.tell(&network, *group, member);
+                .set_ignores_leader_floor(no_space.contains(&(*group, None)));
+            self.purge_if_worthwhile(&*log, *group, member, min_bytes);
+            self.announce_floor(&network, *group, member);
         }
-        self.let_go = let_go;
+        self.abandoned = abandoned;
 
-        self.told.retain(|group, _| members.contains_key(group));
+        self.announced_floors
+            .retain(|group, _| members.contains_key(group));
         let applied = members.values().map(|member| member.shared.applied()).sum();
         let grows = std::mem::replace(&mut self.applied, applied) != applied;
-        Some(if grows && log.room().is_low() {
-            QUICK_LOOK
+        Some(if grows && log.free_space().is_low() {
+            LOW_SPACE_CHECK_INTERVAL
         } else {
-            LOOK
+            CHECK_INTERVAL
         })
     }
 
     /// Sends a changed floor to the followers, if this node is the leader. Regular heartbeats carry it too, but are skipped
     /// while entries are flowing.
-    fn tell(&mut self, network: &Network, group: GroupId, member: &Member) {
+    fn announce_floor(&mut self, network: &Network, group: GroupId, member: &Member) {
         let server = member.raft.server_metrics().borrow_watched().clone();
-        let floor = floor(&member.raft, &member.shared);
+        let floor = retention_floor(&member.raft, &member.shared);
         // The announcement is a heartbeat, so a leader without a quorum must not send it: it would delay elections.
-        let leads = role::look(&member.raft, &member.shared).0.leads;
-        if !leads || self.told.insert(group, floor) == Some(floor) {
+        let leads = role::current(&member.raft, &member.shared).0.leads;
+        if !leads || self.announced_floors.insert(group, floor) == Some(floor) {
             return;
         }
-        let beat = Beat {
+        let heartbeat = Heartbeat {
             group,
             vote: server.vote,
             prev: None,
             commit: None,
             floor,
         };
-        let own = *member.raft.node_id();
-        for (id, _) in server.membership_config.nodes().filter(|(id, _)| **id != own) {
-            let (beats, beat) = (network.beats(*id), beat.clone());
+        let own_id = *member.raft.node_id();
+        for (id, _) in server.membership_config.nodes().filter(|(id, _)| **id != own_id) {
+            let (batcher, heartbeat) = (network.heartbeat_batcher(*id), heartbeat.clone());
             // A follower that misses this gets the floor with a later heartbeat.
-            tokio::spawn(async move { drop(beats.beat(beat, LOOK, false).await) });
+            tokio::spawn(async move { drop(batcher.send_heartbeat(heartbeat, CHECK_INTERVAL, false).await) });
         }
     }
 
     /// Triggers a snapshot and purge if at least `min_bytes` can be purged. Otherwise purges are triggered only by applying
     /// entries, which an idle group never does.
-    fn purge(&self, log: &dyn LogStore, group: GroupId, member: &Member, min_bytes: u64) {
+    fn purge_if_worthwhile(&self, log: &dyn LogStore, group: GroupId, member: &Member, min_bytes: u64) {
         let from = log.bounds(group).first.max(member.shared.purge_target());
-        let to = floor(&member.raft, &member.shared).min(member.shared.applied());
+        let to = retention_floor(&member.raft, &member.shared).min(member.shared.applied());
         if from < to && log.bytes(group, from..to) >= min_bytes {
             member.shared.snapshot_due.notify_one();
         }
@@ -180,14 +182,14 @@ impl Watch {
 }
 
 /// Returns the followers that have no space for their backlog, and those further behind, which would prevent the purge.
-fn overflowing(network: &Network, members: &BTreeMap<GroupId, Member>) -> Replicas {
-    let mut found = Replicas::default();
+fn followers_without_space(network: &Network, members: &BTreeMap<GroupId, Member>) -> ReplicaSet {
+    let mut found = ReplicaSet::default();
     for (group, member) in members {
         let mut all = followers(&member.raft, &member.shared).unwrap_or_default();
         all.retain(|follower| !follower.is_receiving_snapshot());
         let full = all
             .iter()
-            .filter(|follower| network.overflows(follower.id, *group, member, follower.next));
+            .filter(|follower| network.exceeds_spare_space(follower.id, *group, member, follower.next));
         let last = full.map(|follower| follower.next).max();
         all.retain(|follower| Some(follower.next) <= last);
         found.extend(all.iter().map(|follower| (*group, Some(follower.id))));
@@ -196,27 +198,33 @@ fn overflowing(network: &Network, members: &BTreeMap<GroupId, Member>) -> Replic
 }
 
 /// Returns the replicas to abandon so that the dead entries retained fit in `max_bytes`.
-async fn excess(log: &Arc<dyn LogStore>, kept: Kept<Range<u64>>, max_bytes: u64) -> Replicas {
-    let all = measure(&kept, |group, range| log.bytes(group, range));
+async fn replicas_over_limit(
+    log: &Arc<dyn LogStore>,
+    lags: LagByGroup<Range<u64>>,
+    max_bytes: u64,
+) -> ReplicaSet {
+    let all = measure(&lags, |group, range| log.bytes(group, range));
     if max_bytes == 0 || total(&all) <= max_bytes {
-        return Replicas::default();
+        return ReplicaSet::default();
     }
     let log = log.clone();
     #[allow(clippy::disallowed_methods, reason = "one at a time for the node")]
     let dead =
-        tokio::task::spawn_blocking(move || measure(&kept, |group, range| log.dead_bytes(group, range)));
+        tokio::task::spawn_blocking(move || measure(&lags, |group, range| log.dead_bytes(group, range)));
     // A join error means that the runtime is shutting down.
-    dead.await
-        .map_or_else(|_| Replicas::default(), |dead| give_up(dead, max_bytes))
+    dead.await.map_or_else(
+        |_| ReplicaSet::default(),
+        |dead| select_to_abandon(dead, max_bytes),
+    )
 }
 
 /// Returns the index range retained for each replica of a group.
-fn kept(
+fn retained(
     log: &dyn LogStore,
     group: GroupId,
     member: &Member,
     from: fn(&Follower) -> u64,
-) -> Vec<Of<Range<u64>>> {
+) -> Vec<ReplicaLag<Range<u64>>> {
     let applied = member.shared.applied();
     match followers(&member.raft, &member.shared) {
         Some(followers) => followers
@@ -224,17 +232,17 @@ fn kept(
             .map(|follower| (Some(follower.id), from(follower)..applied))
             .collect(),
         None => {
-            let first = log.bounds(group).first.max(member.shared.floor());
+            let first = log.bounds(group).first.max(member.shared.retention_floor());
             vec![(None, first..applied)]
         }
     }
 }
 
 /// Converts each index range to its size in bytes, and sorts each group's replicas by descending size.
-fn measure(kept: &Kept<Range<u64>>, bytes: impl Fn(GroupId, Range<u64>) -> u64) -> Kept<u64> {
-    let mut all = Kept::new();
-    for (group, replicas) in kept {
-        let of_replica = |(id, range): &Of<Range<u64>>| match range.is_empty() {
+fn measure(lags: &LagByGroup<Range<u64>>, bytes: impl Fn(GroupId, Range<u64>) -> u64) -> LagByGroup<u64> {
+    let mut all = LagByGroup::new();
+    for (group, replicas) in lags {
+        let of_replica = |(id, range): &ReplicaLag<Range<u64>>| match range.is_empty() {
             true => (*id, 0),
             false => (*id, bytes(*group, range.clone())),
         };
@@ -246,24 +254,24 @@ fn measure(kept: &Kept<Range<u64>>, bytes: impl Fn(GroupId, Range<u64>) -> u64) 
 }
 
 /// Bytes that a group retains: the largest backlog, which includes the smaller ones.
-fn most(replicas: &[Of<u64>]) -> u64 {
+fn max_backlog(replicas: &[ReplicaLag<u64>]) -> u64 {
     replicas.first().map_or(0, |(_, bytes)| *bytes)
 }
 
-fn total(kept: &Kept<u64>) -> u64 {
-    kept.values().map(|replicas| most(replicas)).sum()
+fn total(lags: &LagByGroup<u64>) -> u64 {
+    lags.values().map(|replicas| max_backlog(replicas)).sum()
 }
 
 /// Selects replicas to abandon, largest backlog first, until at most `max_bytes` are retained.
-fn give_up(mut kept: Kept<u64>, max_bytes: u64) -> Replicas {
-    let mut given_up = Replicas::default();
-    while total(&kept) > max_bytes {
-        let largest = kept.iter_mut().max_by_key(|(_, replicas)| most(replicas));
+fn select_to_abandon(mut lags: LagByGroup<u64>, max_bytes: u64) -> ReplicaSet {
+    let mut abandoned = ReplicaSet::default();
+    while total(&lags) > max_bytes {
+        let largest = lags.iter_mut().max_by_key(|(_, replicas)| max_backlog(replicas));
         let Some((group, replicas)) = largest else { break };
         let (id, _) = replicas.remove(0);
-        given_up.insert((*group, id));
+        abandoned.insert((*group, id));
     }
-    given_up
+    abandoned
 }
 
 #[cfg(test)]
@@ -274,7 +282,7 @@ mod tests {
     const B: GroupId = GroupId(2);
     const C: GroupId = GroupId(3);
 
-    fn kept(groups: &[(GroupId, &[Of<u64>])]) -> Kept<u64> {
+    fn retained(groups: &[(GroupId, &[ReplicaLag<u64>])]) -> LagByGroup<u64> {
         groups
             .iter()
             .map(|(group, replicas)| (*group, replicas.to_vec()))
@@ -282,25 +290,28 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_go_first_and_no_more_than_must() {
-        let all = kept(&[
+    fn largest_backlogs_are_abandoned_until_under_the_limit() {
+        let all = retained(&[
             (A, &[(Some(3), 50), (Some(4), 5), (Some(2), 0)]),
             (B, &[(Some(3), 30), (Some(2), 1)]),
             (C, &[(None, 40)]),
         ]);
-        assert_eq!(give_up(all.clone(), 120), [].into());
-        assert_eq!(give_up(all.clone(), 119), [(A, Some(3))].into());
+        assert_eq!(select_to_abandon(all.clone(), 120), [].into());
+        assert_eq!(select_to_abandon(all.clone(), 119), [(A, Some(3))].into());
         // For a group led by another node, assume that its leader makes the same decision.
-        assert_eq!(give_up(all.clone(), 74), [(A, Some(3)), (C, None)].into());
-        let most = [(A, Some(3)), (A, Some(4)), (B, Some(3)), (C, None)];
-        assert_eq!(give_up(all, 1), most.into());
+        assert_eq!(
+            select_to_abandon(all.clone(), 74),
+            [(A, Some(3)), (C, None)].into()
+        );
+        let expected = [(A, Some(3)), (A, Some(4)), (B, Some(3)), (C, None)];
+        assert_eq!(select_to_abandon(all, 1), expected.into());
     }
 
     #[test]
-    fn what_two_replicas_lack_counts_once() {
-        let both = kept(&[(A, &[(Some(3), 50), (Some(4), 50), (Some(2), 0)])]);
-        assert_eq!(give_up(both.clone(), 50), [].into());
-        assert_eq!(give_up(both, 49), [(A, Some(3)), (A, Some(4))].into());
+    fn shared_backlog_counts_once() {
+        let both = retained(&[(A, &[(Some(3), 50), (Some(4), 50), (Some(2), 0)])]);
+        assert_eq!(select_to_abandon(both.clone(), 50), [].into());
+        assert_eq!(select_to_abandon(both, 49), [(A, Some(3)), (A, Some(4))].into());
     }
 
     #[test]

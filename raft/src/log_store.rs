@@ -6,8 +6,8 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
 use futures_util::{Stream, stream};
-use mainstem_storage::log::Done;
-use mainstem_storage::{Entry as StoredEntry, GroupId, Kept, LogStore, Note, StorageError};
+use mainstem_storage::log::Completion;
+use mainstem_storage::{Durability, Entry as StoredEntry, GroupId, LogStore, Note, StorageError};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogIdOptionExt, LogState, RaftLogReader};
@@ -19,14 +19,14 @@ use crate::shared::Shared;
 use crate::types::{Entry, LogId, Types, Vote};
 
 /// Maximum bytes per log read, unless a single entry is larger.
-const READ_BYTES: usize = 1 << 20;
+const MAX_READ_BYTES: usize = 1 << 20;
 
 /// One group's log. Clones are readers of the same log.
 #[derive(Clone)]
 pub struct GroupLog {
     store: Arc<dyn LogStore>,
     group: GroupId,
-    kept: Kept,
+    durability: Durability,
     notes: Arc<Mutex<Notes>>,
     shared: Arc<Shared>,
 }
@@ -39,7 +39,7 @@ struct Notes {
     committed: Option<LogId>,
     /// `committed` has changed since it was last passed to the store. It is written with the next append, which saves an fsync
     /// per commit. A replica that restarts with an older value learns the current one from the leader.
-    committed_is_new: bool,
+    committed_is_dirty: bool,
 }
 
 impl GroupLog {
@@ -47,12 +47,12 @@ impl GroupLog {
     pub fn open(
         store: Arc<dyn LogStore>,
         group: GroupId,
-        kept: Kept,
+        durability: Durability,
         shared: Arc<Shared>,
     ) -> Result<GroupLog, StorageError> {
         let mut notes = Notes::default();
         // An in-memory group restarts with an empty log, so any stored metadata is obsolete.
-        if kept != Kept::Memory {
+        if durability != Durability::Memory {
             let read = |note| store.note(group, note);
             let invalid = |error| invalid(group, error);
             notes.vote = read(Note::Vote)?
@@ -71,7 +71,7 @@ impl GroupLog {
         Ok(GroupLog {
             store,
             group,
-            kept,
+            durability,
             notes: Arc::new(Mutex::new(notes)),
             shared,
         })
@@ -89,7 +89,7 @@ impl GroupLog {
             return Ok(self.notes().purged);
         }
         let last = bounds.next - 1;
-        let entries = self.store.read(self.group, last..bounds.next, READ_BYTES)?;
+        let entries = self.store.read(self.group, last..bounds.next, MAX_READ_BYTES)?;
         let entry = entries.last().filter(|entry| entry.index == last);
         let entry = entry.ok_or(StorageError::Missing {
             group: self.group.0,
@@ -99,8 +99,8 @@ impl GroupLog {
         Ok(Some(id))
     }
 
-    pub fn kept(&self) -> Kept {
-        self.kept
+    pub fn durability(&self) -> Durability {
+        self.durability
     }
 
     /// The log of all groups.
@@ -113,7 +113,7 @@ impl GroupLog {
         let mut notes = self.notes();
         notes.purged = last;
         notes.committed = last;
-        notes.committed_is_new = false;
+        notes.committed_is_dirty = false;
         self.shared.set_committed(last.next_index());
     }
 
@@ -131,7 +131,7 @@ impl GroupLog {
     }
 
     /// Waits until the entry is on disk, even if the group's appends normally complete before the fsync.
-    pub async fn durable(&self, index: u64) -> Result<(), StorageError> {
+    pub async fn wait_durable(&self, index: u64) -> Result<(), StorageError> {
         if self.store.durable(self.group) > index {
             return Ok(());
         }
@@ -142,14 +142,14 @@ impl GroupLog {
         self.notes.lock()
     }
 
-    fn set_note(&self, note: Note, value: bytes::Bytes, done: Done) {
-        match self.kept {
-            Kept::Memory => done(Ok(())),
-            Kept::Synced | Kept::Async => self.store.set_note(self.group, note, value, done),
+    fn set_note(&self, note: Note, value: bytes::Bytes, done: Completion) {
+        match self.durability {
+            Durability::Memory => done(Ok(())),
+            Durability::Synced | Durability::Async => self.store.set_note(self.group, note, value, done),
         }
     }
 
-    async fn wait(&self, start: impl FnOnce(Done)) -> Result<(), StorageError> {
+    async fn wait(&self, start: impl FnOnce(Completion)) -> Result<(), StorageError> {
         let (done, finished) = oneshot::channel();
         start(Box::new(move |result| {
             // The caller may have stopped waiting.
@@ -160,20 +160,20 @@ impl GroupLog {
             .unwrap_or_else(|_| Err(StorageError::Io("log writer has stopped".into())))
     }
 
-    async fn write(&self, start: impl FnOnce(Done)) -> Result<(), io::Error> {
+    async fn write(&self, start: impl FnOnce(Completion)) -> Result<(), io::Error> {
         self.wait(start).await.map_err(|error| self.shared.fail(error))
     }
 
     /// Queues a changed committed index to be written with the next append.
-    fn note_committed(&self) {
+    fn queue_committed(&self) {
         let value = {
             let mut notes = self.notes();
-            if !std::mem::take(&mut notes.committed_is_new) {
+            if !std::mem::take(&mut notes.committed_is_dirty) {
                 return;
             }
             notes.committed.as_ref().map(codec::encode_log_id)
         };
-        if let Some(value) = value.filter(|_| self.kept != Kept::Memory) {
+        if let Some(value) = value.filter(|_| self.durability != Durability::Memory) {
             self.store.set_note_with_next(self.group, Note::Committed, value);
         }
     }
@@ -197,8 +197,8 @@ impl GroupLog {
     pub fn entries(&self, range: Range<u64>) -> Entries {
         Entries {
             log: self.clone(),
-            rest: range,
-            read: Vec::new().into_iter(),
+            remaining: range,
+            buffered: Vec::new().into_iter(),
         }
     }
 }
@@ -210,32 +210,32 @@ fn invalid(group: GroupId, error: Malformed) -> StorageError {
 /// Iterator over consecutive log entries. Any entry missing from the range is an error.
 pub struct Entries {
     log: GroupLog,
-    rest: Range<u64>,
-    read: std::vec::IntoIter<StoredEntry>,
+    remaining: Range<u64>,
+    buffered: std::vec::IntoIter<StoredEntry>,
 }
 
 impl Entries {
     /// Returns the next entry, or `None` at the end of the range.
     pub fn read_next(&mut self) -> Result<Option<Entry>, StorageError> {
-        if self.rest.is_empty() {
+        if self.remaining.is_empty() {
             return Ok(None);
         }
-        if self.read.len() == 0 {
-            self.read = self
+        if self.buffered.len() == 0 {
+            self.buffered = self
                 .log
                 .store
-                .read(self.log.group, self.rest.clone(), READ_BYTES)?
+                .read(self.log.group, self.remaining.clone(), MAX_READ_BYTES)?
                 .into_iter();
         }
-        let index = self.rest.start;
-        let stored = self.read.next().filter(|stored| stored.index == index);
+        let index = self.remaining.start;
+        let stored = self.buffered.next().filter(|stored| stored.index == index);
         let stored = stored.ok_or(StorageError::Missing {
             group: self.log.group.0,
             index,
         })?;
         let entry =
             codec::decode_entry(index, &stored.data).map_err(|error| invalid(self.log.group, error))?;
-        self.rest.start += 1;
+        self.remaining.start += 1;
         Ok(Some(entry))
     }
 }
@@ -244,11 +244,11 @@ impl Iterator for Entries {
     type Item = Result<Entry, io::Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let taken = self.read_next();
-        if taken.is_err() {
-            self.rest = 0..0;
+        let result = self.read_next();
+        if result.is_err() {
+            self.remaining = 0..0;
         }
-        taken.map_err(|error| self.log.shared.fail(error)).transpose()
+        result.map_err(|error| self.log.shared.fail(error)).transpose()
     }
 }
 
@@ -279,7 +279,7 @@ impl RaftLogReader<Types> for GroupLog {
             // `start` was just purged. Later entries must not be returned in its place.
             return Ok(Vec::new());
         }
-        let read = self.store.read(self.group, range.clone(), READ_BYTES);
+        let read = self.store.read(self.group, range.clone(), MAX_READ_BYTES);
         let now = self.store.bounds(self.group);
         if now.first > start || now.next < range.end {
             // The range was purged or truncated during the read, for example after a leader change. Missing entries are then not
@@ -321,7 +321,7 @@ impl RaftLogStorage<Types> for GroupLog {
         self.shared.set_committed(committed.next_index());
         let mut notes = self.notes();
         notes.committed = committed;
-        notes.committed_is_new = true;
+        notes.committed_is_dirty = true;
         Ok(())
     }
 
@@ -339,9 +339,9 @@ impl RaftLogStorage<Types> for GroupLog {
             data: codec::encode_entry(entry),
         });
         let shared = self.shared.clone();
-        let done: Done =
+        let done: Completion =
             Box::new(move |result| callback.io_completed(result.map_err(|error| shared.fail(error))));
-        self.note_committed();
+        self.queue_committed();
         self.store.append(self.group, entries.collect(), done);
         Ok(())
     }

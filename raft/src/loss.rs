@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_storage::{Batch, Bounds, GroupId, Kept, LogStore, Mismatch, Note, StateStore, StorageError};
+use mainstem_storage::{
+    Batch, Bounds, Durability, GroupId, LogStore, Mismatch, Note, StateStore, StorageError,
+};
 use openraft::{BasicNode, EntryPayload, LogIdOptionExt};
 
-use crate::apply::{Applier, Parts, applied_key, read_applied};
+use crate::apply::{Applier, ApplierParts, applied_key, read_applied};
 use crate::codec::{self, Applied};
 use crate::error::StartError;
 use crate::flusher::Flusher;
@@ -15,7 +17,7 @@ use crate::groups::Options;
 use crate::log_store::GroupLog;
 use crate::machine::Machine;
 use crate::shared::Shared;
-use crate::sole::finished;
+use crate::single_voter::await_write;
 use crate::types::{Data, Membership, StoredMembership};
 
 /// Checks that a group's state continues where its log begins, and is not ahead of it. The store calls this while it is still
@@ -25,7 +27,7 @@ pub fn check_group(state: &dyn StateStore, id: GroupId, log: Bounds) -> Result<(
     let (group, applied) = (id.0, applied.last.next_index());
     if applied < log.first {
         return Err(Mismatch::State(
-            StartError::Old {
+            StartError::StaleState {
                 group,
                 applied,
                 first: log.first,
@@ -48,9 +50,9 @@ pub async fn accept_loss(
     id: GroupId,
 ) -> Result<(), StorageError> {
     let shared = Arc::new(Shared::new(id));
-    let group = GroupLog::open(log.clone(), id, Kept::Synced, shared)?;
+    let group = GroupLog::open(log.clone(), id, Durability::Synced, shared)?;
     let applied = read_applied(&**state, id)?.last;
-    cut_behind_hole(log, id, applied.next_index()).await?;
+    truncate_at_gap(log, id, applied.next_index()).await?;
     let last = group.last()?;
     let end = if applied.next_index() > last.next_index() {
         applied
@@ -61,20 +63,22 @@ pub async fn accept_loss(
     if let Some(applied) = applied {
         // Applied entries are never replayed, so purging them hides any gaps among them.
         let note = codec::encode_log_id(&applied);
-        finished(|done| log.purge(id, applied.index + 1, note, done)).await?;
+        await_write(|done| log.purge(id, applied.index + 1, note, done)).await?;
     }
     if group.committed() <= Some(end) {
         return Ok(());
     }
-    finished(|done| log.set_note(id, Note::Committed, codec::encode_log_id(&end), done)).await
+    await_write(|done| log.set_note(id, Note::Committed, codec::encode_log_id(&end), done)).await
 }
 
 /// Truncates the log at the first missing entry from index `from` on, because later entries cannot be applied.
-async fn cut_behind_hole(log: &Arc<dyn LogStore>, id: GroupId, from: u64) -> Result<(), StorageError> {
+async fn truncate_at_gap(log: &Arc<dyn LogStore>, id: GroupId, from: u64) -> Result<(), StorageError> {
     let bounds = log.bounds(id);
     for index in from.max(bounds.first)..bounds.next {
         match log.get(id, index) {
-            Err(StorageError::Missing { .. }) => return finished(|done| log.truncate(id, index, done)).await,
+            Err(StorageError::Missing { .. }) => {
+                return await_write(|done| log.truncate(id, index, done)).await;
+            }
             other => drop(other?),
         }
     }
@@ -86,15 +90,15 @@ async fn cut_behind_hole(log: &Arc<dyn LogStore>, id: GroupId, from: u64) -> Res
 pub async fn is_complete(
     log: &Arc<dyn LogStore>,
     id: GroupId,
-    is_whole: impl Fn(&Bytes) -> bool,
+    is_intact: impl Fn(&Bytes) -> bool,
 ) -> Result<bool, StorageError> {
-    let group = GroupLog::open(log.clone(), id, Kept::Synced, Arc::new(Shared::new(id)))?;
+    let group = GroupLog::open(log.clone(), id, Durability::Synced, Arc::new(Shared::new(id)))?;
     let mut entries = group.entries(0..log.bounds(id).next);
     loop {
         match entries.read_next() {
             Ok(None) => return Ok(true),
             Ok(Some(entry)) => match entry.payload {
-                EntryPayload::Normal(Data(data)) if !is_whole(&data) => return Ok(false),
+                EntryPayload::Normal(Data(data)) if !is_intact(&data) => return Ok(false),
                 _ => {}
             },
             Err(StorageError::Missing { .. } | StorageError::Damaged { .. }) => return Ok(false),
@@ -113,10 +117,10 @@ pub async fn rebuild(
     machine: Arc<dyn Machine>,
 ) -> Result<(), StorageError> {
     let shared = Arc::new(Shared::new(id));
-    let group = GroupLog::open(log.clone(), id, Kept::Synced, shared.clone())?;
-    let mut applier = Applier::new(Parts {
+    let group = GroupLog::open(log.clone(), id, Durability::Synced, shared.clone())?;
+    let mut applier = Applier::new(ApplierParts {
         group: id,
-        kept: Kept::Synced,
+        durability: Durability::Synced,
         log: group.clone(),
         state: state.clone(),
         machine,
@@ -127,13 +131,13 @@ pub async fn rebuild(
     let mut entries = group.entries(applier.applied().next_index()..log.bounds(id).next);
     while let Some(entry) = entries.read_next()? {
         applier.apply_entry(entry)?;
-        applier.write_back_if_due().await?;
+        applier.checkpoint_if_due().await?;
     }
     applier.checkpoint().await
 }
 
 /// Whether the group's applied index is recorded and the log continues from it without a gap.
-pub fn is_joined(
+pub fn state_connects_to_log(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
     id: GroupId,
@@ -143,14 +147,14 @@ pub fn is_joined(
 }
 
 /// Marks the whole log as applied, for a group with no rows. This node becomes the only voter.
-pub fn skip(
+pub fn mark_all_applied(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
     id: GroupId,
     node_id: u64,
 ) -> Result<(), StorageError> {
     let shared = Arc::new(Shared::new(id));
-    let last = GroupLog::open(log.clone(), id, Kept::Synced, shared)?.last()?;
+    let last = GroupLog::open(log.clone(), id, Durability::Synced, shared)?.last()?;
     let nodes = BTreeMap::from([(node_id, BasicNode::default())]);
     let membership = Membership::new(vec![BTreeSet::from([node_id])], nodes)
         .map_err(|error| StorageError::Io(error.to_string()))?;

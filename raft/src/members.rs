@@ -11,7 +11,7 @@ use openraft::raft::VoteRequest;
 use openraft::{BasicNode, ChangeMembers, Instant as _, LogIdOptionExt, TokioInstant};
 
 use crate::group::Group;
-use crate::role::SILENCE;
+use crate::role::QUORUM_TIMEOUT;
 use crate::shared::Shared;
 use crate::types::{LogId, NodeId, Raft, Types, Vote};
 
@@ -19,8 +19,8 @@ use crate::types::{LogId, NodeId, Raft, Types, Vote};
 pub type Members = BTreeMap<NodeId, String>;
 
 /// Timeout of one transfer attempt, which covers the target's catch-up and the election.
-const TRANSFER: Duration = Duration::from_secs(2);
-const TRANSFERS: u32 = 3;
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+const TRANSFER_ATTEMPTS: u32 = 3;
 
 /// A group's voters and learners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct Membership {
     /// The group is in joint consensus.
     pub is_changing: bool,
     /// The voters after joint consensus ends. Equal to `voters` otherwise.
-    pub coming: BTreeSet<NodeId>,
+    pub target_voters: BTreeSet<NodeId>,
     /// The entry with this membership is committed.
     pub is_committed: bool,
 }
@@ -73,14 +73,14 @@ impl Group {
                 .map(|(id, node)| (*id, node.addr.clone()))
                 .collect(),
             is_changing: joint.len() > 1,
-            coming: joint.last().cloned().unwrap_or_default(),
+            target_voters: joint.last().cloned().unwrap_or_default(),
             is_committed: stored.log_id().next_index() <= self.shared().committed(),
         }
     }
 
     /// Whether the group has been initialized, as far as this replica knows. Also `true` if that cannot be determined.
     #[crate::boxed]
-    pub async fn is_begun(&self) -> bool {
+    pub async fn is_initialized(&self) -> bool {
         match self.raft() {
             Some(raft) => raft.is_initialized().await.unwrap_or(true),
             None => true,
@@ -89,7 +89,7 @@ impl Group {
 
     /// Initializes the group with these voters. Does nothing if it is already initialized.
     #[crate::boxed]
-    pub async fn begin(&self, members: Members) -> Result<(), MemberError> {
+    pub async fn initialize(&self, members: Members) -> Result<(), MemberError> {
         let raft = self.raft().ok_or(MemberError::Stopped)?;
         if raft.is_initialized().await.map_err(|_| MemberError::Stopped)? {
             return Ok(());
@@ -108,18 +108,18 @@ impl Group {
     /// Adds a learner. Returns once the change is in the log, without waiting for the node to catch up; see [`lag`](Group::lag).
     #[crate::boxed]
     pub async fn add_learner(&self, id: NodeId, address: &str) -> Result<(), MemberError> {
-        let raft = self.replicated()?;
+        let raft = self.enable_replication()?;
         let added = raft.add_learner(id, BasicNode::new(address), false).await;
-        added.map(drop).map_err(|error| refused(&error))
+        added.map(drop).map_err(|error| to_member_error(&error))
     }
 
     /// Replaces the voter set. Each new voter must already be a voter or learner, and omitted voters leave the group. Returns
     /// once joint consensus has ended.
     #[crate::boxed]
     pub async fn set_members(&self, voters: BTreeSet<NodeId>) -> Result<(), MemberError> {
-        let raft = self.replicated()?;
+        let raft = self.enable_replication()?;
         let changed = raft.change_membership(voters, false).await;
-        changed.map(drop).map_err(|error| refused(&error))
+        changed.map(drop).map_err(|error| to_member_error(&error))
     }
 
     /// The number of entries that each follower lacks, or `None` for one that has not responded. Empty unless this node is the
@@ -141,22 +141,22 @@ impl Group {
     }
 
     /// Whether a follower has recently acknowledged a heartbeat in time. Always `false` unless this node is the leader.
-    pub fn is_heard(&self, id: NodeId) -> bool {
+    pub fn is_responsive(&self, id: NodeId) -> bool {
         let Some(raft) = self.raft() else { return false };
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        let answered = metrics.heartbeat.as_ref().and_then(|answers| *answers.get(&id)?);
-        answered.is_some_and(|at| TokioInstant::now() - *at < SILENCE)
+        let acked_at = metrics.heartbeat.as_ref().and_then(|acks| *acks.get(&id)?);
+        acked_at.is_some_and(|at| TokioInstant::now() - *at < QUORUM_TIMEOUT)
     }
 
     /// Removes these nodes from the group. None of them may be a voter.
     #[crate::boxed]
     pub async fn remove_learners(&self, ids: BTreeSet<NodeId>) -> Result<(), MemberError> {
-        let raft = self.replicated()?;
+        let raft = self.enable_replication()?;
         let removed = raft
             .change_membership(ChangeMembers::RemoveNodes(ids), false)
             .await;
-        removed.map(drop).map_err(|error| refused(&error))
+        removed.map(drop).map_err(|error| to_member_error(&error))
     }
 
     /// Transfers leadership to a voter. Returns once this node sees it, or a third node, become the leader.
@@ -171,21 +171,25 @@ impl Group {
                 "node {to} is not a voter of the group"
             )));
         }
-        let (mut role, own) = (self.role(), *raft.node_id());
-        if to == own {
+        let (mut role, own_id) = (self.role(), *raft.node_id());
+        if to == own_id {
             return Ok(());
         }
         let term = raft.server_metrics().borrow_watched().vote.leader_id.term;
-        for _ in 0..TRANSFERS {
+        for _ in 0..TRANSFER_ATTEMPTS {
             let vote = raft.metrics().borrow_watched().vote;
-            tokio::spawn(resign_if_untaken(raft.clone(), self.shared().clone(), vote));
-            let begun = raft.trigger().transfer_leader(to).await;
-            begun.map_err(|_| MemberError::Stopped)?;
-            let taken = role.wait_for(|role| {
-                let is_next = |leader| leader != own && role.term > term;
+            tokio::spawn(step_down_if_transfer_stalls(
+                raft.clone(),
+                self.shared().clone(),
+                vote,
+            ));
+            let started = raft.trigger().transfer_leader(to).await;
+            started.map_err(|_| MemberError::Stopped)?;
+            let transferred = role.wait_for(|role| {
+                let is_next = |leader| leader != own_id && role.term > term;
                 role.leader.is_some_and(|leader| leader == to || is_next(leader))
             });
-            match tokio::time::timeout(TRANSFER, taken).await {
+            match tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await {
                 Ok(Ok(role)) if role.leader == Some(to) => return Ok(()),
                 Ok(Ok(_)) => return Err(MemberError::Unknown),
                 Ok(Err(_)) => return Err(MemberError::Stopped),
@@ -200,9 +204,9 @@ impl Group {
     }
 
     /// Enables timers and heartbeats before a membership change, because the group may gain other replicas.
-    fn replicated(&self) -> Result<&Raft, MemberError> {
+    fn enable_replication(&self) -> Result<&Raft, MemberError> {
         let raft = self.raft().ok_or(MemberError::Stopped)?;
-        self.shared().rest.end(raft);
+        self.shared().quiescence.wake(raft);
         let config = raft.runtime_config();
         config.heartbeat(true);
         config.tick(true);
@@ -213,13 +217,13 @@ impl Group {
 /// Steps down if a leadership transfer does not complete. Openraft never aborts a transfer: the leader accepts no proposals and
 /// sends no heartbeats until a successor is elected. Restarted in-memory replicas cannot elect one before they have its log, so
 /// it must become a follower and campaign again.
-async fn resign_if_untaken(raft: Raft, shared: Arc<Shared>, vote: Vote) {
-    let wait = raft.wait(Some(TRANSFER * TRANSFERS));
-    let taken = wait.metrics(
-        |now| now.vote != vote || !now.state.is_leader(),
+async fn step_down_if_transfer_stalls(raft: Raft, shared: Arc<Shared>, vote: Vote) {
+    let wait = raft.wait(Some(TRANSFER_TIMEOUT * TRANSFER_ATTEMPTS));
+    let transferred = wait.metrics(
+        |metrics| metrics.vote != vote || !metrics.state.is_leader(),
         "the lead is taken",
     );
-    let Err(WaitError::Timeout(..)) = taken.await else {
+    let Err(WaitError::Timeout(..)) = transferred.await else {
         return;
     };
     let last = raft.metrics().borrow_watched().last_log_index;
@@ -229,12 +233,12 @@ async fn resign_if_untaken(raft: Raft, shared: Arc<Shared>, vote: Vote) {
         last_log_id: last.map(|index| LogId::new(vote.leader_id, index)),
         leadership_transfer: true,
     };
-    shared.rest.end(&raft);
+    shared.quiescence.wake(&raft);
     // An error means that the group has stopped, so it is no longer the leader either.
     let _ = raft.vote(request).await;
 }
 
-fn refused(error: &RaftError<Types, ClientWriteError<Types>>) -> MemberError {
+fn to_member_error(error: &RaftError<Types, ClientWriteError<Types>>) -> MemberError {
     match error {
         RaftError::Fatal(_) => MemberError::Stopped,
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => MemberError::NotLeader,

@@ -10,21 +10,21 @@ use mainstem_storage::GroupId;
 use mainstem_transport::{CallError, Service, Transport};
 use parking_lot::Mutex;
 
-use crate::beats::Beats;
-use crate::full::FullPeers;
+use crate::disk_full::FullPeers;
+use crate::heartbeats::HeartbeatBatcher;
 use crate::inbound::Member;
-use crate::snapshot::Pace;
+use crate::snapshot::RateLimiter;
 use crate::types::NodeId;
 use crate::window::Window;
-use crate::wire::{self, Answered, Ask, Part, Refusal};
+use crate::wire::{self, ControlRequest, PeerResult, Refusal, WireValue};
 
 /// Routes peers' requests to groups, and holds the per-peer heartbeat batchers and flow control windows.
 pub struct Network {
     pub transport: Arc<Transport>,
     /// Limits the combined rate of outgoing snapshots.
-    pub pace: Pace,
+    pub snapshot_limiter: RateLimiter,
     members: ArcSwap<BTreeMap<GroupId, Member>>,
-    beats: Mutex<BTreeMap<NodeId, Arc<Beats>>>,
+    batchers: Mutex<BTreeMap<NodeId, Arc<HeartbeatBatcher>>>,
     windows: Mutex<BTreeMap<NodeId, Arc<Window>>>,
     pub full_peers: FullPeers,
     /// Bytes of entries that were received and are not stored yet.
@@ -32,12 +32,12 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn new(transport: Arc<Transport>, pace: Pace) -> Arc<Network> {
+    pub fn new(transport: Arc<Transport>, snapshot_limiter: RateLimiter) -> Arc<Network> {
         Arc::new(Network {
             transport,
-            pace,
+            snapshot_limiter,
             members: ArcSwap::default(),
-            beats: Mutex::default(),
+            batchers: Mutex::default(),
             windows: Mutex::default(),
             full_peers: FullPeers::default(),
             unstored_bytes: AtomicU64::new(0),
@@ -64,7 +64,7 @@ impl Network {
     /// Looks up a group. An in-memory replica that has not yet recovered its state counts as absent.
     pub fn member(&self, group: GroupId) -> Result<Member, Refusal> {
         let member = self.any_member(group)?;
-        match member.recall.is_blank() {
+        match member.rejoin.is_blank() {
             true => Err(Refusal::NoGroup),
             false => Ok(member),
         }
@@ -81,15 +81,15 @@ impl Network {
     }
 
     /// Whether the snapshot stream to the peer is connected.
-    pub fn reaches(&self, peer: NodeId) -> bool {
+    pub fn can_send_snapshot(&self, peer: NodeId) -> bool {
         let peers = self.transport.peers();
         let status = peers.iter().find(|status| status.id == peer);
-        let mut lanes = status.iter().flat_map(|status| &status.lanes);
-        lanes.any(|lane| lane.service == Service::Snapshot && lane.is_connected)
+        let mut streams = status.iter().flat_map(|status| &status.streams);
+        streams.any(|stream| stream.service == Service::Snapshot && stream.is_connected)
     }
 
     /// Resets the peer's flow control window and every group's retry backoff, after a stream to it has connected.
-    pub fn woken(&self, peer: NodeId) {
+    pub fn on_peer_connected(&self, peer: NodeId) {
         self.window(peer).reset();
         for member in self.members.load().values() {
             let raft = member.raft.clone();
@@ -100,10 +100,10 @@ impl Network {
         }
     }
 
-    pub fn beats(&self, peer: NodeId) -> Arc<Beats> {
-        let mut beats = self.beats.lock();
-        let new = || Beats::new(peer, self.transport.clone());
-        beats.entry(peer).or_insert_with(new).clone()
+    pub fn heartbeat_batcher(&self, peer: NodeId) -> Arc<HeartbeatBatcher> {
+        let mut batchers = self.batchers.lock();
+        let new = || HeartbeatBatcher::new(peer, self.transport.clone());
+        batchers.entry(peer).or_insert_with(new).clone()
     }
 
     pub fn window(&self, peer: NodeId) -> Arc<Window> {
@@ -112,14 +112,14 @@ impl Network {
     }
 
     /// Sends a control request on the heartbeat stream, so that it does not queue behind appends.
-    pub async fn ask<T: Part>(
+    pub async fn call<T: WireValue>(
         &self,
         peer: NodeId,
-        ask: &Ask,
+        request: &ControlRequest,
         timeout: Duration,
-    ) -> Result<Answered<T>, CallError> {
-        let body = wire::encode_ask(ask);
-        let answer = self.transport.call(peer, Service::Beat, body, timeout).await?;
-        wire::decode_answer(&answer).map_err(|_| CallError::Lost)
+    ) -> Result<PeerResult<T>, CallError> {
+        let body = wire::encode_control(request);
+        let response = self.transport.call(peer, Service::Beat, body, timeout).await?;
+        wire::decode_response(&response).map_err(|_| CallError::Lost)
     }
 }

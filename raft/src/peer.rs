@@ -19,20 +19,22 @@ use openraft::raft::{
 use openraft::{BasicNode, LogIdOptionExt, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 
 use crate::codec::Malformed;
-use crate::floor;
 use crate::network::Network;
 use crate::pipeline;
+use crate::retention;
 use crate::snapshot;
 use crate::types::{LogId, NodeId, Snapshot, Types, Vote};
-use crate::wire::{self, Answered, Append, Appended, Ask, Beat, Part, Refusal};
+use crate::wire::{
+    self, AppendRequest, AppendResponse, ControlRequest, Heartbeat, PeerResult, Refusal, WireValue,
+};
 
 /// Shortest and longest pause after a peer could not store a snapshot, usually for lack of space.
 const REFUSED_BACKOFF: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
 /// Lower bound on openraft's timeout for heartbeat and vote requests. It is slightly below the minimum timeout of
 /// [`Runtime`](crate::runtime::Runtime).
-const ANSWER_PATIENCE: Duration = Duration::from_millis(550);
+const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_millis(550);
 /// Delays between attempts to reach a peer, in milliseconds. The last one repeats.
-const PAUSES_MS: [u64; 4] = [50, 100, 200, 300];
+const RETRY_DELAYS_MS: [u64; 4] = [50, 100, 200, 300];
 
 /// Creates the peer clients of one group.
 #[derive(Clone)]
@@ -49,7 +51,7 @@ pub struct Peer {
     pub group: GroupNetwork,
     pub target: NodeId,
     /// This client sends only heartbeats.
-    is_for_beats: bool,
+    is_for_heartbeats: bool,
 }
 
 impl RaftNetworkFactory<Types> for GroupNetwork {
@@ -59,7 +61,7 @@ impl RaftNetworkFactory<Types> for GroupNetwork {
         Peer {
             group: self.clone(),
             target,
-            is_for_beats: false,
+            is_for_heartbeats: false,
         }
     }
 
@@ -67,13 +69,13 @@ impl RaftNetworkFactory<Types> for GroupNetwork {
         Peer {
             group: self.clone(),
             target,
-            is_for_beats: true,
+            is_for_heartbeats: true,
         }
     }
 }
 
-pub fn unreachable(what: impl ToString) -> Unreachable<Types> {
-    Unreachable::from_string(what)
+pub fn unreachable(reason: impl ToString) -> Unreachable<Types> {
+    Unreachable::from_string(reason)
 }
 
 impl Peer {
@@ -82,7 +84,7 @@ impl Peer {
         self.group.network.clone().ok_or_else(none)
     }
 
-    fn failed(&self, error: CallError, action: RPCTypes, timeout: Duration) -> RPCError<Types> {
+    fn to_rpc_error(&self, error: CallError, action: RPCTypes, timeout: Duration) -> RPCError<Types> {
         match error {
             CallError::Unreachable | CallError::Full | CallError::TooLarge => unreachable(error).into(),
             CallError::Lost => NetworkError::new(&error).into(),
@@ -96,71 +98,71 @@ impl Peer {
         }
     }
 
-    async fn ask<T: Part>(
+    async fn call<T: WireValue>(
         &self,
-        ask: Ask,
+        control: ControlRequest,
         action: RPCTypes,
         option: &RPCOption,
     ) -> Result<T, RPCError<Types>> {
-        let timeout = option.soft_ttl().max(ANSWER_PATIENCE);
-        let answer = self.network()?.ask(self.target, &ask, timeout).await;
-        let answer = answer.map_err(|error| self.failed(error, action, timeout))?;
-        answer.map_err(|refusal| unreachable(refusal).into())
+        let timeout = option.soft_ttl().max(MIN_RESPONSE_TIMEOUT);
+        let response = self.network()?.call(self.target, &control, timeout).await;
+        let response = response.map_err(|error| self.to_rpc_error(error, action, timeout))?;
+        response.map_err(|refusal| unreachable(refusal).into())
     }
 
     /// Sends an append immediately, and returns a future for the peer's response.
     pub fn append(
         &self,
         network: &Network,
-        append: &Append,
+        append: &AppendRequest,
         timeout: Duration,
-    ) -> impl Future<Output = Result<Appended, RPCError<Types>>> + Send + use<> {
+    ) -> impl Future<Output = Result<AppendResponse, RPCError<Types>>> + Send + use<> {
         let pieces = wire::encode_append(self.group.group, append);
         let call = network
             .transport
             .call(self.target, Service::Append, pieces, timeout);
         let peer = self.clone();
         async move {
-            let failed = |error| peer.failed(error, RPCTypes::AppendEntries, timeout);
-            read_answer(&call.await.map_err(failed)?)
+            let failed = |error| peer.to_rpc_error(error, RPCTypes::AppendEntries, timeout);
+            decode_append_response(&call.await.map_err(failed)?)
         }
     }
 
     /// Sends each of openraft's empty appends as a batched heartbeat.
-    fn beating<S>(
+    fn stream_heartbeats<S>(
         &self,
         network: Arc<Network>,
         input: S,
         option: RPCOption,
     ) -> impl Stream<Item = Result<StreamAppendResult<Types>, RPCError<Types>>> + Send + use<S>
     where
-        S: Stream<Item = Append> + Send + Unpin + 'static,
+        S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
         let peer = self.clone();
-        let timeout = option.soft_ttl().max(ANSWER_PATIENCE);
+        let timeout = option.soft_ttl().max(MIN_RESPONSE_TIMEOUT);
         input.then(move |append| {
             let (peer, network) = (peer.clone(), network.clone());
             async move {
-                let ends = ends(&append);
+                let bounds = append_bounds(&append);
                 let member = network.member(peer.group.group).map_err(unreachable)?;
-                let beat = Beat {
+                let heartbeat = Heartbeat {
                     group: peer.group.group,
                     vote: append.vote,
                     prev: append.prev_log_id,
                     commit: append.leader_commit,
-                    floor: floor::floor(&member.raft, &member.shared),
+                    floor: retention::retention_floor(&member.raft, &member.shared),
                 };
-                let beats = network.beats(peer.target);
-                let answer = beats.beat(beat, timeout, false).await;
-                match answer {
-                    Ok(Ok(appended)) => outcome(appended, ends),
+                let batcher = network.heartbeat_batcher(peer.target);
+                let response = batcher.send_heartbeat(heartbeat, timeout, false).await;
+                match response {
+                    Ok(Ok(appended)) => to_stream_result(appended, bounds),
                     Ok(Err(refusal)) => {
-                        if refusal == Refusal::Late {
-                            member.shared.followers.note_disk();
+                        if refusal == Refusal::TimedOut {
+                            member.shared.followers.record_disk_wait();
                         }
                         Err(unreachable(refusal).into())
                     }
-                    Err(error) => Err(peer.failed(error, RPCTypes::AppendEntries, timeout)),
+                    Err(error) => Err(peer.to_rpc_error(error, RPCTypes::AppendEntries, timeout)),
                 }
             }
         })
@@ -168,14 +170,17 @@ impl Peer {
 }
 
 /// The log IDs of the entry preceding a request and of its last entry.
-type Ends = (Option<LogId>, Option<LogId>);
+type AppendBounds = (Option<LogId>, Option<LogId>);
 
-pub fn ends(append: &Append) -> Ends {
+pub fn append_bounds(append: &AppendRequest) -> AppendBounds {
     let last = append.entries.last().map(|entry| entry.log_id());
     (append.prev_log_id, last.or(append.prev_log_id))
 }
 
-pub fn outcome(appended: Appended, (prev, last): Ends) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+pub fn to_stream_result(
+    appended: AppendResponse,
+    (prev, last): AppendBounds,
+) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
     if appended.is_conflict() && prev.is_none() {
         return Err(malformed(Malformed("conflict reported at the start of the log")));
     }
@@ -186,15 +191,19 @@ fn malformed(error: Malformed) -> RPCError<Types> {
     unreachable(error).into()
 }
 
-fn read_answer(answer: &Bytes) -> Result<Appended, RPCError<Types>> {
-    let answer: Answered<Appended> = wire::decode_answer(answer).map_err(malformed)?;
-    answer.map_err(|refusal| unreachable(refusal).into())
+fn decode_append_response(response: &Bytes) -> Result<AppendResponse, RPCError<Types>> {
+    let response: PeerResult<AppendResponse> = wire::decode_response(response).map_err(malformed)?;
+    response.map_err(|refusal| unreachable(refusal).into())
 }
 
 impl RaftNetworkV2<Types> for Peer {
     type SnapshotData = ();
 
-    async fn append_entries(&mut self, rpc: Append, option: RPCOption) -> Result<Appended, RPCError<Types>> {
+    async fn append_entries(
+        &mut self,
+        rpc: AppendRequest,
+        option: RPCOption,
+    ) -> Result<AppendResponse, RPCError<Types>> {
         let network = self.network()?;
         self.append(&network, &rpc, option.soft_ttl()).await
     }
@@ -208,16 +217,16 @@ impl RaftNetworkV2<Types> for Peer {
         Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
     >
     where
-        S: Stream<Item = Append> + Send + Unpin + 'static,
+        S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
         Box::pin(async move {
             let network = self.network()?;
-            let answers: BoxStream<'s, _> = if self.is_for_beats {
-                Box::pin(self.beating(network, input, option))
+            let responses: BoxStream<'s, _> = if self.is_for_heartbeats {
+                Box::pin(self.stream_heartbeats(network, input, option))
             } else {
                 Box::pin(pipeline::run(self.clone(), network, input))
             };
-            Ok(answers)
+            Ok(responses)
         })
     }
 
@@ -226,12 +235,12 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let ask = Ask::Vote {
+        let control = ControlRequest::Vote {
             group: self.group.group,
             request,
-            is_pre: false,
+            is_pre_vote: false,
         };
-        self.ask(ask, RPCTypes::Vote, &option).await
+        self.call(control, RPCTypes::Vote, &option).await
     }
 
     async fn pre_vote(
@@ -239,12 +248,12 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let ask = Ask::Vote {
+        let control = ControlRequest::Vote {
             group: self.group.group,
             request,
-            is_pre: true,
+            is_pre_vote: true,
         };
-        self.ask(ask, RPCTypes::Vote, &option).await
+        self.call(control, RPCTypes::Vote, &option).await
     }
 
     /// Sends the current state, which is at least as new as `snapshot`.
@@ -256,7 +265,7 @@ impl RaftNetworkV2<Types> for Peer {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let network = self.network()?;
-        if !network.reaches(self.target) {
+        if !network.can_send_snapshot(self.target) {
             // Taking a view is expensive, and the node may stay down for a long time.
             return Err(unreachable("the node is not connected").into());
         }
@@ -264,21 +273,21 @@ impl RaftNetworkV2<Types> for Peer {
         let member = network.member(group).map_err(unreachable)?;
         // Openraft resumes replication after `snapshot`'s last entry, even though the view may be newer.
         let next = snapshot.meta.last_log_id.next_index();
-        let rebuilding = member.shared.followers.rebuild(self.target, next);
+        let retention = member.shared.followers.begin_snapshot_transfer(self.target, next);
         if member.log.store().bounds(group).first > next {
             return Err(unreachable("log entries after the snapshot have been purged").into());
         }
         let view = member
             .raft
-            .with_state_machine(|applier| Box::pin(applier.view()))
+            .with_state_machine(|applier| Box::pin(applier.snapshot_view()))
             .await;
         let view = view.map_err(unreachable)?.map_err(unreachable)?;
         tracing::info!(group = group.0, to = self.target, "sending snapshot");
         network.announce_snapshot(self.target, group, view.log_bytes);
         let transfer = async {
-            let began = tokio::time::Instant::now();
+            let started = tokio::time::Instant::now();
             match snapshot::send(
-                (&network.transport, &network.pace),
+                (&network.transport, &network.snapshot_limiter),
                 self.target,
                 group,
                 vote,
@@ -287,14 +296,16 @@ impl RaftNetworkV2<Types> for Peer {
             .await
             {
                 Ok(vote) => {
-                    rebuilding.installed(member.log.store().bounds(group).next);
+                    retention.installed(member.log.store().bounds(group).next);
                     Ok(SnapshotResponse::new(vote))
                 }
                 Err(error) => {
-                    drop(rebuilding);
+                    drop(retention);
                     if matches!(error, snapshot::SendError::Refused(Refusal::Stopped)) {
-                        tokio::time::sleep((4 * began.elapsed()).clamp(REFUSED_BACKOFF.0, REFUSED_BACKOFF.1))
-                            .await;
+                        tokio::time::sleep(
+                            (4 * started.elapsed()).clamp(REFUSED_BACKOFF.0, REFUSED_BACKOFF.1),
+                        )
+                        .await;
                     }
                     Err(unreachable(error).into())
                 }
@@ -311,12 +322,12 @@ impl RaftNetworkV2<Types> for Peer {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let ask = Ask::Transfer {
+        let control = ControlRequest::Transfer {
             group: self.group.group,
             request,
         };
-        let taken: bool = self.ask(ask, RPCTypes::TransferLeader, &option).await?;
-        if taken {
+        let accepted: bool = self.call(control, RPCTypes::TransferLeader, &option).await?;
+        if accepted {
             Ok(Ok(()))
         } else {
             Err(unreachable("peer did not accept the leadership transfer").into())
@@ -324,8 +335,8 @@ impl RaftNetworkV2<Types> for Peer {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let last = PAUSES_MS[PAUSES_MS.len() - 1];
-        let pauses = PAUSES_MS.into_iter().chain(std::iter::repeat(last));
-        Some(Backoff::new(pauses.map(Duration::from_millis)))
+        let last = RETRY_DELAYS_MS[RETRY_DELAYS_MS.len() - 1];
+        let delays = RETRY_DELAYS_MS.into_iter().chain(std::iter::repeat(last));
+        Some(Backoff::new(delays.map(Duration::from_millis)))
     }
 }

@@ -13,17 +13,17 @@ use tokio::time::Instant;
 
 use crate::codec::entry_bytes;
 use crate::network::Network;
-use crate::peer::{Peer, ends, outcome, unreachable};
+use crate::peer::{Peer, append_bounds, to_stream_result, unreachable};
 use crate::types::Types;
 use crate::window::Window;
-use crate::wire::{Append, Appended};
+use crate::wire::{AppendRequest, AppendResponse};
 
 /// Requests of one group in flight to one peer.
 const MAX_IN_FLIGHT: usize = 32;
 /// Time without progress. A peer's disk may stall for seconds, and resending entries only makes it slower.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum delay of a commit-only request while waiting for entries. Only reads on followers notice it.
-const MOMENT: Duration = Duration::from_millis(2);
+const COMMIT_DELAY: Duration = Duration::from_millis(2);
 /// Size from which a pipeline's first request is preceded by a probe for whether the peer needs it.
 const PROBE_BYTES: usize = 128 << 10;
 
@@ -40,7 +40,7 @@ struct Pipeline {
 /// Sends requests without waiting for earlier responses, until one fails.
 pub fn run<S>(peer: Peer, network: Arc<Network>, input: S) -> impl Stream<Item = Outcome> + Send
 where
-    S: Stream<Item = Append> + Send + Unpin + 'static,
+    S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
 {
     let window = network.window(peer.target);
     let pipeline = Arc::new(Pipeline {
@@ -49,7 +49,7 @@ where
         window,
         has_failed: AtomicBool::new(false),
     });
-    let sent = together(input)
+    let sent = coalesce_commits(input)
         .enumerate()
         .then(move |(number, append)| pipeline.clone().send(append, number == 0));
     until_error(sent.buffered(MAX_IN_FLIGHT))
@@ -57,8 +57,15 @@ where
 
 impl Pipeline {
     /// Returns when the request is sent, with a future for its outcome.
-    async fn send(self: Arc<Self>, append: Append, is_first: bool) -> impl Future<Output = Outcome> + Send {
-        let (ends, bytes) = (ends(&append), append.entries.iter().map(entry_bytes).sum());
+    async fn send(
+        self: Arc<Self>,
+        append: AppendRequest,
+        is_first: bool,
+    ) -> impl Future<Output = Outcome> + Send {
+        let (bounds, bytes) = (
+            append_bounds(&append),
+            append.entries.iter().map(entry_bytes).sum(),
+        );
         let is_withheld = self.is_withheld(&append) || self.has_failed.load(Ordering::Relaxed);
         // A new leader's first request guesses the peer's position, and must get its response even if no entries are sent.
         let probed = match is_first && (is_withheld || bytes >= PROBE_BYTES) {
@@ -68,38 +75,42 @@ impl Pipeline {
         let withheld = || is_withheld.then(|| Err(unreachable("the replica needs a snapshot").into()));
         if let Some(response) = probed.or_else(withheld) {
             self.has_failed.store(
-                !response.as_ref().is_ok_and(Appended::is_success),
+                !response.as_ref().is_ok_and(AppendResponse::is_success),
                 Ordering::Relaxed,
             );
-            return Either::Left(ready(response.and_then(|response| outcome(response, ends))));
+            return Either::Left(ready(
+                response.and_then(|response| to_stream_result(response, bounds)),
+            ));
         }
         let permit = self.window.acquire(bytes).await;
         let response = self.peer.append(&self.network, &append, APPEND_TIMEOUT);
         Either::Right(async move {
             let response = response.await?;
             permit.acknowledged();
-            outcome(response, ends)
+            to_stream_result(response, bounds)
         })
     }
 
     /// Whether the entries are about to be purged, or would not fit on the peer's disk. Openraft purges nothing that an open
     /// pipeline has yet to send, so a slow replica could otherwise fill this node's disk.
-    fn is_withheld(&self, append: &Append) -> bool {
+    fn is_withheld(&self, append: &AppendRequest) -> bool {
         let (group, next) = (self.peer.group.group, append.prev_log_id.next_index());
         let members = self.network.members();
         !append.entries.is_empty()
             && members.get(&group).is_some_and(|member| {
                 next < member.shared.purge_target()
-                    || self.network.overflows(self.peer.target, group, member, next)
+                    || self
+                        .network
+                        .exceeds_spare_space(self.peer.target, group, member, next)
             })
     }
 
     /// Tries to determine a request's response with two empty appends. That works if the peer already has the entries or cannot
     /// append them, which is common while a new leader searches for the end of a follower's log, and after a lost response.
-    async fn probe(&self, append: &Append) -> Result<Option<Appended>, RPCError<Types>> {
-        let (prev, last) = ends(append);
+    async fn probe(&self, append: &AppendRequest) -> Result<Option<AppendResponse>, RPCError<Types>> {
+        let (prev, last) = append_bounds(append);
         let [has_prev, has_last] = [prev, last].map(|prev_log_id| {
-            let empty = Append {
+            let empty = AppendRequest {
                 vote: append.vote,
                 prev_log_id,
                 entries: Vec::new(),
@@ -111,19 +122,19 @@ impl Pipeline {
         if !has_prev.is_success() {
             return Ok(Some(has_prev));
         }
-        Ok(Some(has_last.await?).filter(Appended::is_success))
+        Ok(Some(has_last.await?).filter(AppendResponse::is_success))
     }
 }
 
 /// Drops a commit-only request if entries follow within `COMMIT_DELAY`, since they carry the commit index too. Otherwise each
 /// entry would cost two requests.
-fn together<S>(input: S) -> impl Stream<Item = Append> + Send
+fn coalesce_commits<S>(input: S) -> impl Stream<Item = AppendRequest> + Send
 where
-    S: Stream<Item = Append> + Send + Unpin,
+    S: Stream<Item = AppendRequest> + Send + Unpin,
 {
     stream::unfold(input.fuse(), |mut input| async {
         let mut append = input.next().await?;
-        let until = Instant::now() + MOMENT;
+        let until = Instant::now() + COMMIT_DELAY;
         while append.entries.is_empty()
             && let Ok(Some(next)) = tokio::time::timeout_at(until, input.next()).await
         {
@@ -141,7 +152,7 @@ where
     stream::unfold(Some(Box::pin(stream)), |stream| async {
         let mut stream = stream?;
         let item = stream.next().await?;
-        let goes_on = matches!(item, Ok(Ok(_)));
-        Some((item, goes_on.then_some(stream)))
+        let succeeded = matches!(item, Ok(Ok(_)));
+        Some((item, succeeded.then_some(stream)))
     })
 }

@@ -10,19 +10,19 @@ use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
-use crate::floor;
+use crate::coalesce::Coalescer;
 use crate::peer::GroupNetwork;
+use crate::retention;
 use crate::role;
-use crate::rounds::Rounds;
 use crate::shared::Shared;
 use crate::types::{NodeId, Raft, Types};
-use crate::wire::{Appended, Ask, Beat};
+use crate::wire::{AppendResponse, ControlRequest, Heartbeat};
 
 /// Time that a read waits for a confirmed leader, and again for this replica to catch up. Longer than an election.
-const PATIENCE: Duration = Duration::from_secs(4);
+const READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout of one ReadIndex request or confirmation heartbeat.
-const ASK: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The reason that a linearizable read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,9 +44,9 @@ pub struct Reads {
     shared: Arc<Shared>,
     network: GroupNetwork,
     /// Coalesces the read index lookups of local callers.
-    own: Arc<Rounds<Result<u64, ReadError>>>,
+    index_lookups: Arc<Coalescer<Result<u64, ReadError>>>,
     /// Coalesces the leadership confirmations for local and remote reads.
-    as_leader: Arc<Rounds<Option<u64>>>,
+    confirmations: Arc<Coalescer<Option<u64>>>,
 }
 
 impl Reads {
@@ -55,56 +55,59 @@ impl Reads {
             raft,
             shared,
             network,
-            own: Rounds::new(),
-            as_leader: Rounds::new(),
+            index_lookups: Coalescer::new(),
+            confirmations: Coalescer::new(),
         })
     }
 
     /// Waits until this replica has applied every entry acknowledged before the call.
     pub async fn barrier(self: &Arc<Self>) -> Result<(), ReadError> {
         let reads = self.clone();
-        let round = self.own.join(move || reads.clone().find_index()).await;
+        let round = self.index_lookups.join(move || reads.clone().find_index()).await;
         let index = round.unwrap_or(Err(ReadError::Stopped))?;
-        let applied = tokio::time::timeout(PATIENCE, self.shared.applied_past(index)).await;
+        let applied = tokio::time::timeout(READ_TIMEOUT, self.shared.wait_applied(index)).await;
         applied.map_err(|_| ReadError::Behind)
     }
 
     /// Obtains the read index from the current leader, retrying until `READ_TIMEOUT`.
     async fn find_index(self: Arc<Self>) -> Result<u64, ReadError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + READ_TIMEOUT;
         loop {
             if self.shared.failure().is_some() || self.raft.metrics().borrow_watched().running_state.is_err()
             {
                 return Err(ReadError::Stopped);
             }
-            if let Some(index) = self.ask_leader().await {
+            if let Some(index) = self.request_index().await {
                 return Ok(index);
             }
             if Instant::now() >= deadline {
                 return Err(ReadError::NoLeader);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn ask_leader(&self) -> Option<u64> {
+    async fn request_index(&self) -> Option<u64> {
         let leader = self.raft.metrics().borrow_watched().current_leader?;
         if leader == self.network.node_id {
             return self.local_index().await;
         }
         let network = self.network.network.as_ref()?;
-        let ask = Ask::ReadIndex(self.network.group);
-        network.ask(leader, &ask, ASK).await.ok()?.ok()
+        let request = ControlRequest::ReadIndex(self.network.group);
+        network.call(leader, &request, REQUEST_TIMEOUT).await.ok()?.ok()
     }
 
     /// Returns the read index, if this node is the leader and a quorum confirms that after the call.
     pub async fn local_index(&self) -> Option<u64> {
-        let asks = Confirmation {
+        let confirmation = Confirmation {
             raft: self.raft.clone(),
             shared: self.shared.clone(),
             network: self.network.clone(),
         };
-        self.as_leader.join(move || asks.clone().ask()).await.flatten()
+        self.confirmations
+            .join(move || confirmation.clone().confirm())
+            .await
+            .flatten()
     }
 }
 
@@ -121,12 +124,12 @@ struct Confirmation {
 
 impl Confirmation {
     /// Returns the read index, or `None` if this node is not the leader or no quorum confirms it.
-    async fn ask(self) -> Option<u64> {
+    async fn confirm(self) -> Option<u64> {
         let server = self.raft.server_metrics().borrow_watched().clone();
-        let (vote, own) = (server.vote, self.network.node_id);
+        let (vote, own_id) = (server.vote, self.network.node_id);
         // The confirmation uses heartbeats. A leader without a quorum must not send them, because they would prevent an
         // election.
-        if !role::look(&self.raft, &self.shared).0.leads {
+        if !role::current(&self.raft, &self.shared).0.leads {
             return None;
         }
         // Everything acknowledged or read so far is committed. Either this leader committed it, and its commit index covers it,
@@ -140,33 +143,43 @@ impl Confirmation {
         let index = committed?.max(self.shared.applied().checked_sub(1)?);
         let membership = server.membership_config.membership().clone();
         let sets = membership.get_joint_config();
-        let mut agree = BTreeSet::from([own]);
-        if has_majorities(sets, &agree) {
+        let mut confirmed = BTreeSet::from([own_id]);
+        if has_majorities(sets, &confirmed) {
             return Some(index);
         }
-        let beat = Beat {
+        let heartbeat = Heartbeat {
             group: self.network.group,
             vote,
             prev: None,
             commit: None,
-            floor: floor::floor(&self.raft, &self.shared),
+            floor: retention::retention_floor(&self.raft, &self.shared),
         };
         let network = self.network.network.as_ref()?;
-        let others: BTreeSet<NodeId> = sets.iter().flatten().copied().filter(|id| *id != own).collect();
-        let mut answers: FuturesUnordered<_> = others
+        let others: BTreeSet<NodeId> = sets
+            .iter()
+            .flatten()
+            .copied()
+            .filter(|id| *id != own_id)
+            .collect();
+        let mut responses: FuturesUnordered<_> = others
             .into_iter()
             .map(|peer| {
-                let (beats, beat) = (network.beats(peer), beat.clone());
-                async move { (peer, beats.beat(beat, ASK, true).await) }
+                let (batcher, heartbeat) = (network.heartbeat_batcher(peer), heartbeat.clone());
+                async move {
+                    (
+                        peer,
+                        batcher.send_heartbeat(heartbeat, REQUEST_TIMEOUT, true).await,
+                    )
+                }
             })
             .collect();
-        while let Some((peer, answer)) = answers.next().await {
-            match answer {
-                Ok(Ok(Appended::HigherVote(_))) => return None,
-                Ok(Ok(_)) => agree.insert(peer),
+        while let Some((peer, response)) = responses.next().await {
+            match response {
+                Ok(Ok(AppendResponse::HigherVote(_))) => return None,
+                Ok(Ok(_)) => confirmed.insert(peer),
                 Ok(Err(_)) | Err(_) => continue,
             };
-            if has_majorities(sets, &agree) {
+            if has_majorities(sets, &confirmed) {
                 return Some(index);
             }
         }
@@ -175,9 +188,9 @@ impl Confirmation {
 }
 
 /// Whether `confirmed` contains a majority of each voter set. Joint consensus has two sets.
-fn has_majorities(sets: &[BTreeSet<NodeId>], agree: &BTreeSet<NodeId>) -> bool {
+fn has_majorities(sets: &[BTreeSet<NodeId>], confirmed: &BTreeSet<NodeId>) -> bool {
     sets.iter()
-        .all(|voters| voters.intersection(agree).count() > voters.len() / 2)
+        .all(|voters| voters.intersection(confirmed).count() > voters.len() / 2)
 }
 
 #[cfg(test)]
@@ -185,11 +198,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn while_members_change_both_sets_must_agree() {
+    fn joint_consensus_needs_a_majority_of_both_sets() {
         let sets = [BTreeSet::from([1, 2, 3]), BTreeSet::from([3, 4, 5])];
-        let agrees = |nodes: &[NodeId]| has_majorities(&sets, &nodes.iter().copied().collect());
-        assert!(agrees(&[2, 3, 4]) && agrees(&[1, 2, 4, 5]));
-        assert!(!agrees(&[1, 2, 3]) && !agrees(&[3, 4, 5]) && !agrees(&[1, 4]));
+        let has_quorum = |nodes: &[NodeId]| has_majorities(&sets, &nodes.iter().copied().collect());
+        assert!(has_quorum(&[2, 3, 4]) && has_quorum(&[1, 2, 4, 5]));
+        assert!(!has_quorum(&[1, 2, 3]) && !has_quorum(&[3, 4, 5]) && !has_quorum(&[1, 4]));
         assert!(has_majorities(&[BTreeSet::from([7])], &BTreeSet::from([7])));
         assert!(!has_majorities(&[BTreeSet::from([7])], &BTreeSet::from([8])));
     }

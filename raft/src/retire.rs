@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use mainstem_storage::{Batch, GroupId, Kept, LogStore, Note, StateStore, StorageError};
+use mainstem_storage::{Batch, Durability, GroupId, LogStore, Note, StateStore, StorageError};
 
 use crate::codec;
 use crate::groups::Groups;
 use crate::log_store::GroupLog;
 use crate::shared::Shared;
+use crate::single_voter::await_write;
 use crate::snapshot;
-use crate::sole::finished;
 use crate::types::{LeaderId, LogId};
 
 /// Values of [`Note::Removing`].
@@ -22,10 +22,10 @@ impl Groups {
     ///
     /// # Errors
     /// The store cannot be read or written.
-    pub fn has_replica(&self, id: GroupId, kept: Kept) -> Result<bool, StorageError> {
-        self.log.open_group(id, kept)?;
+    pub fn has_replica(&self, id: GroupId, durability: Durability) -> Result<bool, StorageError> {
+        self.log.open_group(id, durability)?;
         if !self.is_read_only() {
-            recover(&self.log, &self.state, id, kept)?;
+            recover(&self.log, &self.state, id, durability)?;
         }
         Ok(self.log.bounds(id).next > 0 || self.log.note(id, Note::Vote)?.is_some())
     }
@@ -35,8 +35,8 @@ impl Groups {
     ///
     /// # Errors
     /// The store cannot be written. The next start then completes the removal.
-    pub async fn remove(&self, id: GroupId, kept: Kept) -> Result<(), StorageError> {
-        self.erase(id, kept, REMOVED).await
+    pub async fn remove(&self, id: GroupId, durability: Durability) -> Result<(), StorageError> {
+        self.erase(id, durability, REMOVED).await
     }
 
     /// Removes the log and rows of a [superseded](crate::Group::is_superseded) replica that was shut down. It stays a member, so it
@@ -44,30 +44,35 @@ impl Groups {
     ///
     /// # Errors
     /// The store cannot be read or written.
-    pub async fn discard(&self, id: GroupId, kept: Kept) -> Result<(), StorageError> {
-        let log = GroupLog::open(self.log.clone(), id, kept, Arc::new(Shared::new(id)))?;
+    pub async fn discard(&self, id: GroupId, durability: Durability) -> Result<(), StorageError> {
+        let log = GroupLog::open(self.log.clone(), id, durability, Arc::new(Shared::new(id)))?;
         if let Some(last) = log.last()?.max(log.discarded()) {
-            finished(|done| {
+            await_write(|done| {
                 self.log
                     .set_note(id, Note::Discarded, codec::encode_log_id(&last), done)
             })
             .await?;
         }
-        self.erase(id, kept, DISCARDED).await
+        self.erase(id, durability, DISCARDED).await
     }
 
-    async fn erase(&self, id: GroupId, kept: Kept, mark: &'static [u8]) -> Result<(), StorageError> {
+    async fn erase(
+        &self,
+        id: GroupId,
+        durability: Durability,
+        marker: &'static [u8],
+    ) -> Result<(), StorageError> {
         let (log, state) = (Arc::clone(&self.log), Arc::clone(&self.state));
         #[allow(
             clippy::disallowed_methods,
             reason = "one at a time, when a node leaves a group"
         )]
         let removed = tokio::task::spawn_blocking(move || {
-            if kept != Kept::Memory {
-                let mark = bytes::Bytes::from_static(mark);
-                snapshot::wait(|done| log.set_note(id, Note::Leaving, mark, done))?;
+            if durability != Durability::Memory {
+                let marker = bytes::Bytes::from_static(marker);
+                snapshot::wait_blocking(|done| log.set_note(id, Note::Removing, marker, done))?;
             }
-            remove(&log, &state, id, kept)
+            remove(&log, &state, id, durability)
         })
         .await;
         removed.unwrap_or_else(|_| Err(StorageError::Io("replica removal task failed".into())))
@@ -79,13 +84,13 @@ pub fn recover(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
     id: GroupId,
-    kept: Kept,
+    durability: Durability,
 ) -> Result<(), StorageError> {
-    if kept == Kept::Memory || log.note(id, Note::Leaving)?.is_none() {
+    if durability == Durability::Memory || log.note(id, Note::Removing)?.is_none() {
         return Ok(());
     }
     tracing::warn!(group = id.0, "completing interrupted replica removal");
-    remove(log, state, id, kept)
+    remove(log, state, id, durability)
 }
 
 /// Deletes the replica's data, and the removal marker last. Blocks.
@@ -93,21 +98,24 @@ fn remove(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
     id: GroupId,
-    kept: Kept,
+    durability: Durability,
 ) -> Result<(), StorageError> {
-    let nothing = codec::encode_log_id(&LogId::new(LeaderId { term: 0, node_id: 0 }, 0));
-    snapshot::wait(|done| log.reset(id, 0, nothing, done))?;
+    let zero_log_id = codec::encode_log_id(&LogId::new(LeaderId { term: 0, node_id: 0 }, 0));
+    snapshot::wait_blocking(|done| log.reset(id, 0, zero_log_id, done))?;
     let mut batch = Batch::default();
     batch.delete_range(id.0.to_be_bytes(), (id.0 + 1).to_be_bytes());
     state.write(batch)?;
-    snapshot::forget(state, id)?;
-    if kept != Kept::Memory {
+    snapshot::discard_staged(state, id)?;
+    if durability != Durability::Memory {
         // Flush the deletion. Otherwise a crash could restore rows whose log no longer exists.
         state.flush()?;
     }
-    if log.note(id, Note::Leaving)?.is_none_or(|mark| mark != DISCARDED) {
+    if log
+        .note(id, Note::Removing)?
+        .is_none_or(|marker| marker != DISCARDED)
+    {
         for note in [Note::Vote, Note::Discarded] {
-            snapshot::wait(|done| log.remove_note(id, note, done))?;
+            snapshot::wait_blocking(|done| log.remove_note(id, note, done))?;
         }
     }
     for note in [
@@ -115,9 +123,9 @@ fn remove(
         Note::Committed,
         Note::Installing,
         Note::Lossy,
-        Note::Leaving,
+        Note::Removing,
     ] {
-        snapshot::wait(|done| log.remove_note(id, note, done))?;
+        snapshot::wait_blocking(|done| log.remove_note(id, note, done))?;
     }
     Ok(())
 }

@@ -9,14 +9,14 @@ use tokio::sync::watch;
 
 use crate::peer::GroupNetwork;
 use crate::shared::Shared;
+use crate::suppression::HeartbeatSuppressor;
 use crate::types::{NodeId, Raft};
-use crate::voice::Voice;
 
 /// A leader without a quorum acknowledgement for this long no longer counts as the leader, because another may have been
 /// elected.
-pub const SILENCE: Duration = Duration::from_millis(1100);
+pub const QUORUM_TIMEOUT: Duration = Duration::from_millis(1100);
 /// Minimum delay before checking the quorum again.
-const SOON: Duration = Duration::from_millis(100);
+const RECHECK_DELAY: Duration = Duration::from_millis(100);
 
 /// A replica's view of its group's leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,22 +30,22 @@ pub struct Role {
 }
 
 /// Keeps `role` up to date until the group stops.
-pub async fn follow(raft: Raft, shared: Arc<Shared>, network: GroupNetwork, role: watch::Sender<Role>) {
+pub async fn track(raft: Raft, shared: Arc<Shared>, network: GroupNetwork, role: watch::Sender<Role>) {
     let mut server = raft.server_metrics();
-    let mut voice = Voice::new(raft.clone(), shared.clone(), network);
+    let mut suppressor = HeartbeatSuppressor::new(raft.clone(), shared.clone(), network);
     loop {
         // Subscribe before reading the role, so that no change is missed.
-        let applied = shared.leader_applied();
+        let applied = shared.applied_leader_changed();
         let _ = server.borrow_and_update();
-        let (now, check) = look(&raft, &shared);
-        let check = check.or(voice.check().then_some(SOON));
-        role.send_if_modified(|role| std::mem::replace(role, now) != now);
-        let is_over = tokio::select! {
+        let (latest, recheck_in) = current(&raft, &shared);
+        let recheck_in = recheck_in.or(suppressor.check().then_some(RECHECK_DELAY));
+        role.send_if_modified(|role| std::mem::replace(role, latest) != latest);
+        let has_stopped = tokio::select! {
             changed = server.changed() => changed.is_err(),
             () = applied => false,
-            () = tokio::time::sleep(check.unwrap_or_default()), if check.is_some() => false,
+            () = tokio::time::sleep(recheck_in.unwrap_or_default()), if recheck_in.is_some() => false,
         };
-        if is_over {
+        if has_stopped {
             role.send_replace(Role::default());
             return;
         }
@@ -53,7 +53,7 @@ pub async fn follow(raft: Raft, shared: Arc<Shared>, network: GroupNetwork, role
 }
 
 /// Returns the current role, and the delay after which it must be rechecked even without a notification.
-pub fn look(raft: &Raft, shared: &Shared) -> (Role, Option<Duration>) {
+pub fn current(raft: &Raft, shared: &Shared) -> (Role, Option<Duration>) {
     let node_id = *raft.node_id();
     // Use the server metrics, which [`track`] watches. The other metrics may lag behind them.
     let server = raft.server_metrics();
@@ -65,12 +65,15 @@ pub fn look(raft: &Raft, shared: &Shared) -> (Role, Option<Duration>) {
         term,
         leads,
     };
-    let is_alone = server.membership_config.voter_ids().all(|voter| voter == node_id);
-    if !leads || is_alone {
+    let is_sole_voter = server.membership_config.voter_ids().all(|voter| voter == node_id);
+    if !leads || is_sole_voter {
         return (role, None);
     }
     let acked = raft.metrics().borrow_watched().last_quorum_acked;
-    let silence = acked.map_or(SILENCE, |acked| TokioInstant::now() - *acked);
-    role.leads = silence < SILENCE;
-    (role, Some(SILENCE.saturating_sub(silence).max(SOON)))
+    let since_ack = acked.map_or(QUORUM_TIMEOUT, |acked| TokioInstant::now() - *acked);
+    role.leads = since_ack < QUORUM_TIMEOUT;
+    (
+        role,
+        Some(QUORUM_TIMEOUT.saturating_sub(since_ack).max(RECHECK_DELAY)),
+    )
 }

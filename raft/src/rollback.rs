@@ -14,11 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
-use mainstem_storage::{GroupId, Kept, Note, StorageError};
+use mainstem_storage::{Durability, GroupId, Note, StorageError};
 use mainstem_transport::CallError;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use crate::codec::{CUT, Malformed, get_bool, get_optional, get_vote, put_optional, put_vote};
+use crate::codec::{
+    Malformed, TRUNCATED, get_bool, get_optional_log_id, get_vote, put_optional_log_id, put_vote,
+};
 use crate::error::StartError;
 use crate::groups::Groups;
 use crate::log_store::GroupLog;
@@ -27,41 +29,41 @@ use crate::role;
 use crate::shared::Shared;
 use crate::snapshot;
 use crate::types::{LogId, NodeId, Vote};
-use crate::wire::{Ask, Part};
+use crate::wire::{ControlRequest, WireValue};
 
 /// Delay between attempts to query a peer that is not connected yet.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// A leader's report on one of its groups to a starting node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Led {
+pub struct LeaderReport {
     pub group: GroupId,
     pub vote: Vote,
     /// A quorum responded recently, so the leader can commit.
-    pub is_well: bool,
+    pub has_quorum: bool,
     /// The last entry that the starting node acknowledged to this leader, if any.
     pub acknowledged: Option<LogId>,
 }
 
-impl Part for Led {
+impl WireValue for LeaderReport {
     fn put(&self, buffer: &mut BytesMut) {
         buffer.put_u32_le(self.group.0);
         put_vote(buffer, &self.vote);
-        buffer.put_u8(u8::from(self.is_well));
-        put_optional(buffer, self.acknowledged.as_ref());
+        buffer.put_u8(u8::from(self.has_quorum));
+        put_optional_log_id(buffer, self.acknowledged.as_ref());
     }
 
-    fn get(from: &mut &[u8]) -> Result<Led, Malformed> {
-        Ok(Led {
-            group: GroupId(from.try_get_u32_le().map_err(|_| CUT)?),
-            vote: get_vote(from)?,
-            is_well: get_bool(from)?,
-            acknowledged: get_optional(from)?,
+    fn get(input: &mut &[u8]) -> Result<LeaderReport, Malformed> {
+        Ok(LeaderReport {
+            group: GroupId(input.try_get_u32_le().map_err(|_| TRUNCATED)?),
+            vote: get_vote(input)?,
+            has_quorum: get_bool(input)?,
+            acknowledged: get_optional_log_id(input)?,
         })
     }
 }
 
-impl Led {
+impl LeaderReport {
     /// Whether a node with this vote and last log ID has lost entries that it acknowledged.
     fn is_rolled_back(&self, voted: Option<Vote>, last: Option<LogId>) -> bool {
         let (Some(voted), Some(last), Some(acknowledged)) = (voted, last, self.acknowledged) else {
@@ -73,30 +75,30 @@ impl Led {
 }
 
 /// Reports to node `to` on each synced group that this node leads.
-pub fn say(network: &Network, to: NodeId) -> Vec<Led> {
+pub fn leader_reports(network: &Network, to: NodeId) -> Vec<LeaderReport> {
     let members = network.members();
     let synced = members
         .iter()
-        .filter(|(_, member)| member.log.kept() == Kept::Synced);
-    let led = synced.filter_map(|(group, member)| {
-        let is_well = role::look(&member.raft, &member.shared).0.leads;
+        .filter(|(_, member)| member.log.durability() == Durability::Synced);
+    let reports = synced.filter_map(|(group, member)| {
+        let has_quorum = role::current(&member.raft, &member.shared).0.leads;
         let metrics = member.raft.metrics();
         let metrics = metrics.borrow_watched();
         let replication = metrics.replication.as_ref()?;
         // The metrics may still show the previous vote while the leader's own is being written.
         let is_own = metrics.vote.leader_id.node_id == metrics.id;
-        is_own.then(|| Led {
+        is_own.then(|| LeaderReport {
             group: *group,
             vote: metrics.vote,
-            is_well,
+            has_quorum,
             acknowledged: replication.get(&to).copied().flatten(),
         })
     });
-    led.collect()
+    reports.collect()
 }
 
 /// A replica's stored vote and last log ID.
-type Remembered = (Option<Vote>, Option<LogId>);
+type StoredPosition = (Option<Vote>, Option<LogId>);
 
 impl Groups {
     /// Asks `others` what this node has acknowledged to them, and checks that its logs still have it. Call this before opening
@@ -104,45 +106,45 @@ impl Groups {
     ///
     /// # Errors
     /// [`StartError::RolledBack`].
-    pub async fn look_back(
+    pub async fn check_for_rollback(
         &self,
         others: &BTreeSet<NodeId>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<BTreeMap<GroupId, NodeId>, StartError> {
         let Some(network) = &self.network else {
             return Ok(BTreeMap::new());
         };
-        let asked = others
+        let requests = others
             .iter()
-            .map(|id| tokio::time::timeout(patience, ask(network, *id, patience)));
-        let answers = futures_util::future::join_all(asked).await;
-        let mut all: Vec<Led> = answers.into_iter().flatten().flatten().collect();
-        for led in &all {
-            self.compare(led)?;
+            .map(|id| tokio::time::timeout(timeout, request_reports(network, *id, timeout)));
+        let responses = futures_util::future::join_all(requests).await;
+        let mut all: Vec<LeaderReport> = responses.into_iter().flatten().flatten().collect();
+        for report in &all {
+            self.check_report(report)?;
         }
         // If two nodes claim to lead a group, the newer vote wins.
-        all.sort_by_key(|led| led.vote.leader_id);
+        all.sort_by_key(|report| report.vote.leader_id);
         Ok(all
             .iter()
-            .filter(|led| led.is_well)
-            .map(|led| (led.group, led.vote.leader_id.node_id))
+            .filter(|report| report.has_quorum)
+            .map(|report| (report.group, report.vote.leader_id.node_id))
             .collect())
     }
 
-    fn compare(&self, led: &Led) -> Result<(), StartError> {
-        let Some(acknowledged) = led.acknowledged.filter(|_| !self.is_read_only()) else {
+    fn check_report(&self, report: &LeaderReport) -> Result<(), StartError> {
+        let Some(acknowledged) = report.acknowledged.filter(|_| !self.is_read_only()) else {
             return Ok(());
         };
-        match self.remembered(led.group) {
-            Ok(Some((voted, last))) if led.is_rolled_back(voted, last) => Err(StartError::RolledBack {
-                group: led.group.0,
+        match self.stored_position(report.group) {
+            Ok(Some((voted, last))) if report.is_rolled_back(voted, last) => Err(StartError::RolledBack {
+                group: report.group.0,
                 acknowledged: acknowledged.index,
                 last: last.map_or(0, |last| last.index),
             }),
             Ok(_) => Ok(()),
             Err(error) => {
                 // Opening the group will hit the same error and handle it.
-                tracing::debug!(group = led.group.0, %error, "cannot check the log against the leader for a rollback");
+                tracing::debug!(group = report.group.0, %error, "cannot check the log against the leader for a rollback");
                 Ok(())
             }
         }
@@ -150,24 +152,24 @@ impl Groups {
 
     /// Returns the vote and last log ID that a closed group will have once opened. `None` if the replica was being removed,
     /// which opening it completes.
-    fn remembered(&self, group: GroupId) -> Result<Option<Remembered>, StorageError> {
-        if self.log.note(group, Note::Leaving)?.is_some() {
+    fn stored_position(&self, group: GroupId) -> Result<Option<StoredPosition>, StorageError> {
+        if self.log.note(group, Note::Removing)?.is_some() {
             return Ok(None);
         }
         let shared = Arc::new(Shared::new(group));
-        let log = GroupLog::open(self.log.clone(), group, Kept::Synced, shared)?;
+        let log = GroupLog::open(self.log.clone(), group, Durability::Synced, shared)?;
         // A log truncated by an interrupted snapshot installation has lost nothing: the snapshot is staged on disk.
-        let installed = snapshot::interrupted(&*self.log, &*self.state, group)?;
+        let installed = snapshot::interrupted_install(&*self.log, &*self.state, group)?;
         Ok(Some((log.vote(), log.last()?.max(installed))))
     }
 }
 
 /// Requests a peer's reports, retrying until it is connected. Returns none if the peer does not support the request.
-async fn ask(network: &Network, node: NodeId, patience: Duration) -> Vec<Led> {
+async fn request_reports(network: &Network, node: NodeId, timeout: Duration) -> Vec<LeaderReport> {
     loop {
-        match network.ask(node, &Ask::Led, patience).await {
-            Ok(answer) => return answer.unwrap_or_default(),
-            Err(CallError::Unreachable | CallError::Lost) => tokio::time::sleep(PAUSE).await,
+        match network.call(node, &ControlRequest::LeaderReports, timeout).await {
+            Ok(response) => return response.unwrap_or_default(),
+            Err(CallError::Unreachable | CallError::Lost) => tokio::time::sleep(RETRY_DELAY).await,
             Err(_) => return Vec::new(),
         }
     }
@@ -182,39 +184,39 @@ mod tests {
         Some(LogId::new(LeaderId { term, node_id: 1 }, index))
     }
 
-    fn led(term: u64, acknowledged: Option<LogId>) -> Led {
-        Led {
+    fn leader_report(term: u64, acknowledged: Option<LogId>) -> LeaderReport {
+        LeaderReport {
             group: GroupId(7),
             vote: Vote::new(term, 1),
-            is_well: true,
+            has_quorum: true,
             acknowledged,
         }
     }
 
     #[test]
-    fn less_than_was_acknowledged_is_an_older_folder() {
+    fn log_shorter_than_acknowledged_is_a_rollback() {
         let voted = Some(Vote::new(3, 1));
-        let knows = led(3, entry(3, 9));
-        assert!(knows.is_rolled_back(voted, entry(3, 8)));
-        assert!(!knows.is_rolled_back(voted, entry(3, 9)));
-        assert!(!knows.is_rolled_back(voted, entry(3, 10)));
+        let report = leader_report(3, entry(3, 9));
+        assert!(report.is_rolled_back(voted, entry(3, 8)));
+        assert!(!report.is_rolled_back(voted, entry(3, 9)));
+        assert!(!report.is_rolled_back(voted, entry(3, 10)));
         // A log that ends in an earlier term is older, whatever its length.
-        assert!(knows.is_rolled_back(Some(Vote::new(2, 2)), entry(2, 20)));
+        assert!(report.is_rolled_back(Some(Vote::new(2, 2)), entry(2, 20)));
     }
 
     #[test]
-    fn who_followed_a_newer_leader_may_have_less() {
-        let knows = led(3, entry(3, 9));
-        assert!(!knows.is_rolled_back(Some(Vote::new(4, 1)), entry(3, 5)));
+    fn follower_of_a_newer_leader_may_have_a_shorter_log() {
+        let report = leader_report(3, entry(3, 9));
+        assert!(!report.is_rolled_back(Some(Vote::new(4, 1)), entry(3, 5)));
         // Within one term, the leader with the higher node ID is the newer one.
-        assert!(!knows.is_rolled_back(Some(Vote::new(3, 2)), entry(3, 5)));
+        assert!(!report.is_rolled_back(Some(Vote::new(3, 2)), entry(3, 5)));
     }
 
     #[test]
-    fn who_has_nothing_or_was_not_heard_of_is_not_suspected() {
+    fn empty_or_unknown_replica_is_not_a_rollback() {
         let voted = Some(Vote::new(3, 1));
-        assert!(!led(3, None).is_rolled_back(voted, entry(3, 1)));
-        assert!(!led(3, entry(3, 9)).is_rolled_back(voted, None));
-        assert!(!led(3, entry(3, 9)).is_rolled_back(None, entry(3, 1)));
+        assert!(!leader_report(3, None).is_rolled_back(voted, entry(3, 1)));
+        assert!(!leader_report(3, entry(3, 9)).is_rolled_back(voted, None));
+        assert!(!leader_report(3, entry(3, 9)).is_rolled_back(None, entry(3, 1)));
     }
 }

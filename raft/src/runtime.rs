@@ -11,14 +11,14 @@ use rand::rngs::SmallRng;
 
 /// Timers fire at multiples of this. With unaligned per-group timers, an idle node would wake 500 times per second. It is half
 /// the heartbeat interval, and small compared with the election timeout.
-const STEP: Duration = Duration::from_millis(60);
+const TIMER_STEP: Duration = Duration::from_millis(60);
 
 /// Shorter sleeps are not aligned: openraft uses them to pass on write completions, not as timers.
-const SHORT: Duration = Duration::from_millis(1);
+const MIN_ALIGNED_SLEEP: Duration = Duration::from_millis(1);
 
 /// Lower bound on openraft's timeouts. Its own timeouts for heartbeats and votes are too short for a busy machine, where a
 /// leader would discard late responses, become unable to write, and be replaced.
-const PATIENCE: Duration = Duration::from_millis(600);
+const MIN_TIMEOUT: Duration = Duration::from_millis(600);
 
 tokio::task_local! {
     /// The random generator state of a group's task.
@@ -37,7 +37,7 @@ pub fn entropy() -> u64 {
 }
 
 /// Returns the task's next random number, or `None` if the task belongs to no group.
-fn draw() -> Option<u64> {
+fn next_random() -> Option<u64> {
     let next = |seed: &Cell<u64>| {
         // splitmix64
         let state = seed.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -54,22 +54,22 @@ fn draw() -> Option<u64> {
 pub struct Runtime(TokioRuntime);
 
 /// Returns the time at which a sleep until `at` actually ends.
-fn woken(now: TokioInstant, at: TokioInstant) -> TokioInstant {
-    match at < now + SHORT {
+fn wake_time(now: TokioInstant, at: TokioInstant) -> TokioInstant {
+    match at < now + MIN_ALIGNED_SLEEP {
         true => at,
-        false => in_step(at),
+        false => align(at),
     }
 }
 
 /// Rounds `at` up to the next multiple of `TIMER_STEP`.
-fn in_step(at: TokioInstant) -> TokioInstant {
+fn align(at: TokioInstant) -> TokioInstant {
     static ORIGIN: OnceLock<TokioInstant> = OnceLock::new();
     let origin = *ORIGIN.get_or_init(<TokioInstant as openraft::Instant>::now);
     if at <= origin {
         return at;
     }
     let since_ns = (at - origin).as_nanos() as u64;
-    origin + Duration::from_nanos(since_ns.next_multiple_of(STEP.as_nanos() as u64))
+    origin + Duration::from_nanos(since_ns.next_multiple_of(TIMER_STEP.as_nanos() as u64))
 }
 
 impl AsyncRuntime for Runtime {
@@ -90,7 +90,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        match draw() {
+        match next_random() {
             Some(seed) => TokioRuntime::spawn(seeded(seed, future)),
             None => TokioRuntime::spawn(future),
         }
@@ -101,14 +101,14 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(woken(<TokioInstant as openraft::Instant>::now(), deadline))
+        TokioRuntime::sleep_until(wake_time(<TokioInstant as openraft::Instant>::now(), deadline))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(PATIENCE), future)
+        TokioRuntime::timeout(duration.max(MIN_TIMEOUT), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
@@ -123,7 +123,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        SmallRng::seed_from_u64(draw().unwrap_or_else(entropy))
+        SmallRng::seed_from_u64(next_random().unwrap_or_else(entropy))
     }
 
     fn new(threads: usize) -> Self {
@@ -149,34 +149,34 @@ mod tests {
     }
 
     #[test]
-    fn sleepers_wake_together_and_never_early() {
-        in_step(now());
+    fn deadlines_are_aligned_and_never_early() {
+        align(now());
         let now = now();
         for after_us in [1, 59_000, 60_000, 60_001, 123_456] {
             let at = now + Duration::from_micros(after_us);
-            let woken = in_step(at);
-            assert!(woken >= at && woken < at + STEP);
-            assert_eq!(in_step(woken), woken);
-            assert_eq!(in_step(at + STEP) - woken, STEP);
+            let aligned = align(at);
+            assert!(aligned >= at && aligned < at + TIMER_STEP);
+            assert_eq!(align(aligned), aligned);
+            assert_eq!(align(at + TIMER_STEP) - aligned, TIMER_STEP);
         }
     }
 
     #[test]
-    fn who_sleeps_for_a_moment_does_not_wait_for_a_step() {
+    fn short_sleeps_are_not_aligned() {
         let now = now();
         for at in [
             now,
             now + Duration::from_micros(1),
             now + Duration::from_micros(999),
         ] {
-            assert_eq!(woken(now, at), at);
+            assert_eq!(wake_time(now, at), at);
         }
         let at = now + Duration::from_millis(22);
-        assert_eq!(woken(now, at), in_step(at));
+        assert_eq!(wake_time(now, at), align(at));
     }
 
     #[tokio::test]
-    async fn the_same_seed_gives_the_same_chance() {
+    async fn same_seed_gives_the_same_random_numbers() {
         let drawn = |seed| {
             seeded(seed, async {
                 let own = Runtime::thread_rng().next_u64();
@@ -191,9 +191,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_past_is_past() {
-        in_step(now());
+    fn past_deadlines_are_unchanged() {
+        align(now());
         let past = now() - Duration::from_secs(3600);
-        assert_eq!(in_step(past), past);
+        assert_eq!(align(past), past);
     }
 }

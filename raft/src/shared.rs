@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
-use crate::floor::Followers;
-use crate::rest::Rest;
+use crate::quiescence::Quiescence;
+use crate::retention::FollowerRetention;
 use crate::types::NodeId;
 
 /// One group's log positions, notifications and fatal error.
@@ -18,11 +18,11 @@ pub struct Shared {
     group: GroupId,
     /// Next entry to apply.
     applied: AtomicU64,
-    applied_moved: Notify,
+    applied_changed: Notify,
     /// Next entry to commit.
     committed: AtomicU64,
     /// The retention floor: the first index retained for other replicas.
-    floor: AtomicU64,
+    retention_floor: AtomicU64,
     /// The index below which openraft has been asked to purge.
     purge_target: AtomicU64,
     pub is_stalled: AtomicBool,
@@ -31,11 +31,11 @@ pub struct Shared {
     /// The first index of the append that was last deferred for lack of space.
     pub deferred: AtomicU64,
     /// Log retention for followers, used while this node is the leader.
-    pub followers: Followers,
-    pub rest: Rest,
+    pub followers: FollowerRetention,
+    pub quiescence: Quiescence,
     /// Term and node ID of the leader that created the last applied entry.
     applied_leader: Mutex<Option<(u64, NodeId)>>,
-    leader_moved: Arc<Notify>,
+    applied_leader_notify: Arc<Notify>,
     failure: OnceLock<StorageError>,
     /// Notified when a snapshot and purge are due.
     pub snapshot_due: Notify,
@@ -46,17 +46,17 @@ impl Shared {
         Shared {
             group,
             applied: AtomicU64::new(0),
-            applied_moved: Notify::new(),
+            applied_changed: Notify::new(),
             committed: AtomicU64::new(0),
-            floor: AtomicU64::new(0),
+            retention_floor: AtomicU64::new(0),
             purge_target: AtomicU64::new(0),
             is_stalled: AtomicBool::new(false),
             superseded_by: AtomicU64::new(0),
             deferred: AtomicU64::new(0),
-            followers: Followers::default(),
-            rest: Rest::default(),
+            followers: FollowerRetention::default(),
+            quiescence: Quiescence::default(),
             applied_leader: Mutex::new(None),
-            leader_moved: Arc::new(Notify::new()),
+            applied_leader_notify: Arc::new(Notify::new()),
             failure: OnceLock::new(),
             snapshot_due: Notify::new(),
         }
@@ -64,7 +64,7 @@ impl Shared {
 
     pub fn set_applied(&self, next: u64) {
         self.applied.store(next, Ordering::Release);
-        self.applied_moved.notify_waiters();
+        self.applied_changed.notify_waiters();
     }
 
     pub fn applied(&self) -> u64 {
@@ -72,19 +72,19 @@ impl Shared {
     }
 
     /// Waits until the entry is applied.
-    pub async fn applied_past(&self, index: u64) {
+    pub async fn wait_applied(&self, index: u64) {
         loop {
-            let moved = self.applied_moved.notified();
+            let changed = self.applied_changed.notified();
             if self.applied() > index {
                 return;
             }
-            moved.await;
+            changed.await;
         }
     }
 
     pub fn set_applied_leader(&self, term: u64, node: NodeId) {
         *self.applied_leader.lock() = Some((term, node));
-        self.leader_moved.notify_waiters();
+        self.applied_leader_notify.notify_waiters();
     }
 
     pub fn applied_leader(&self) -> Option<(u64, NodeId)> {
@@ -92,8 +92,8 @@ impl Shared {
     }
 
     /// Completes the next time an entry from a different leader is applied, counting from this call.
-    pub fn leader_applied(&self) -> OwnedNotified {
-        self.leader_moved.clone().notified_owned()
+    pub fn applied_leader_changed(&self) -> OwnedNotified {
+        self.applied_leader_notify.clone().notified_owned()
     }
 
     pub fn set_committed(&self, next: u64) {
@@ -112,12 +112,12 @@ impl Shared {
         self.purge_target.load(Ordering::Acquire)
     }
 
-    pub fn set_floor(&self, next: u64) {
-        self.floor.store(next, Ordering::Release);
+    pub fn set_retention_floor(&self, next: u64) {
+        self.retention_floor.store(next, Ordering::Release);
     }
 
-    pub fn floor(&self) -> u64 {
-        self.floor.load(Ordering::Acquire)
+    pub fn retention_floor(&self) -> u64 {
+        self.retention_floor.load(Ordering::Acquire)
     }
 
     /// Records a fatal error and converts it for openraft. Only the first error is kept and logged.

@@ -18,16 +18,16 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The commit index of each blocked group, and the time since which it has not advanced.
 #[derive(Default)]
-pub struct Stalls(BTreeMap<GroupId, (u64, Instant)>);
+pub struct StallDetector(BTreeMap<GroupId, (u64, Instant)>);
 
-impl Stalls {
+impl StallDetector {
     pub fn check(&mut self, network: &Network) {
         let before = std::mem::take(&mut self.0);
         for (group, member) in network.members().iter() {
             let committed = member.shared.committed();
             let unchanged = before.get(group).filter(|(index, _)| *index == committed);
             let since = unchanged.map_or_else(Instant::now, |(_, since)| *since);
-            let reason = obstacle(network, *group, member);
+            let reason = blocking_reason(network, *group, member);
             if reason.is_some() {
                 self.0.insert(*group, (committed, since));
             }
@@ -47,19 +47,19 @@ impl Stalls {
 }
 
 /// Returns the reason that the group cannot commit right now, as far as this replica can tell.
-fn obstacle(network: &Network, group: GroupId, member: &Member) -> Option<&'static str> {
-    let own = *member.raft.node_id();
+fn blocking_reason(network: &Network, group: GroupId, member: &Member) -> Option<&'static str> {
+    let own_id = *member.raft.node_id();
     let membership = member
         .raft
         .server_metrics()
         .borrow_watched()
         .membership_config
         .clone();
-    membership.voter_ids().find(|id| *id == own)?;
-    let (role, _) = role::look(&member.raft, &member.shared);
+    membership.voter_ids().find(|id| *id == own_id)?;
+    let (role, _) = role::current(&member.raft, &member.shared);
     match role.leader {
         None => Some("it has no leader"),
-        Some(leader) if leader != own => {
+        Some(leader) if leader != own_id => {
             (!network.transport.is_connected(leader, Service::Beat)).then_some("its leader is unreachable")
         }
         Some(_) if !role.leads => Some("it has lost its quorum"),

@@ -18,7 +18,7 @@ const MAX_BYTES: usize = 16 << 20;
 #[derive(Default)]
 pub struct Window {
     /// Senders are admitted in order, so that a large request is not starved.
-    turn: tokio::sync::Mutex<()>,
+    admission: tokio::sync::Mutex<()>,
     state: Mutex<State>,
     released: Notify,
 }
@@ -49,7 +49,7 @@ impl Window {
     }
 
     pub async fn acquire(self: &Arc<Self>, bytes: usize) -> Permit {
-        let _turn = self.turn.lock().await;
+        let _admission = self.admission.lock().await;
         loop {
             if let Some(permit) = self.try_acquire(bytes) {
                 return permit;

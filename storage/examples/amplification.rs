@@ -14,7 +14,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use mainstem_storage::{Done, Entry, GroupId, Kept, Liveness, LogStore, Options, Storage};
+use mainstem_storage::{Completion, Durability, Entry, GroupId, Liveness, LogStore, Options, Storage};
 use parking_lot::Mutex;
 
 const GROUPS: u32 = 24;
@@ -28,9 +28,9 @@ const CLEAN_EVERY: u64 = 128 * MB;
 const IN_FLIGHT: usize = 2;
 
 /// A deterministic xorshift generator.
-struct Numbers(u64);
+struct Xorshift(u64);
 
-impl Numbers {
+impl Xorshift {
     fn next(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -50,9 +50,9 @@ impl Numbers {
 
 /// One bit mask per entry, marking its live records.
 #[derive(Default)]
-struct Needed(Mutex<Vec<u16>>);
+struct LiveRecords(Mutex<Vec<u16>>);
 
-impl Liveness for Needed {
+impl Liveness for LiveRecords {
     fn live_bytes(&self, range: Range<u64>) -> u64 {
         let masks = self.0.lock();
         let end = (range.end as usize).min(masks.len());
@@ -66,10 +66,10 @@ impl Liveness for Needed {
     fn strip(&self, index: u64, entry: &Bytes) -> Option<Bytes> {
         let mask = *self.0.lock().get(index as usize)?;
         // An entry starts with the mask of the records that it still contains.
-        let had = u16::from_le_bytes([entry[0], entry[1]]);
+        let present = u16::from_le_bytes([entry[0], entry[1]]);
         let mut stripped = BytesMut::from(&mask.to_le_bytes()[..]);
         let mut at = 2;
-        for bit in (0..RECORDS).map(|k| 1u16 << k).filter(|bit| had & bit != 0) {
+        for bit in (0..RECORDS).map(|k| 1u16 << k).filter(|bit| present & bit != 0) {
             if mask & bit != 0 {
                 stripped.extend_from_slice(&entry[at..at + RECORD]);
             }
@@ -83,9 +83,9 @@ impl Liveness for Needed {
 struct Load {
     storage: Storage,
     done: mpsc::Receiver<()>,
-    tell: mpsc::SyncSender<()>,
+    done_sender: mpsc::SyncSender<()>,
     in_flight: usize,
-    numbers: Numbers,
+    rng: Xorshift,
     written: u64,
     cleaned_at: u64,
     start: Instant,
@@ -93,18 +93,18 @@ struct Load {
 }
 
 impl Load {
-    fn new(folder: &Path) -> Load {
-        let _ = std::fs::remove_dir_all(folder);
-        let storage = Storage::open(folder, Options::default()).unwrap();
-        let (tell, done) = mpsc::sync_channel(64);
+    fn new(dir: &Path) -> Load {
+        let _ = std::fs::remove_dir_all(dir);
+        let storage = Storage::open(dir, Options::default()).unwrap();
+        let (done_sender, done) = mpsc::sync_channel(64);
         let (start, io_before) = (Instant::now(), process_writes());
-        let numbers = Numbers(0x9E37_79B9_7F4A_7C15);
+        let rng = Xorshift(0x9E37_79B9_7F4A_7C15);
         Load {
             storage,
             done,
-            tell,
+            done_sender,
             in_flight: 0,
-            numbers,
+            rng,
             written: 0,
             cleaned_at: 0,
             start,
@@ -119,10 +119,10 @@ impl Load {
     /// Starts an append without waiting for it.
     fn append(&mut self, group: GroupId, entries: Vec<Entry>) {
         self.written += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
-        let tell = self.tell.clone();
-        let done: Done = Box::new(move |result| {
+        let done_sender = self.done_sender.clone();
+        let done: Completion = Box::new(move |result| {
             result.unwrap();
-            tell.send(()).unwrap();
+            done_sender.send(()).unwrap();
         });
         self.log().append(group, entries, done);
         self.in_flight += 1;
@@ -147,70 +147,70 @@ impl Load {
         }
     }
 
-    fn report(mut self, name: &str, folder: &Path, live: u64) {
+    fn report(mut self, name: &str, dir: &Path, live: u64) {
         self.wait(0);
         let seconds = self.start.elapsed().as_secs_f64();
         self.log().clean(&mut || Ok(())).unwrap();
         let metrics = self.storage.metrics();
-        let of = |bytes: u64| bytes as f64 / self.written as f64;
+        let ratio = |bytes: u64| bytes as f64 / self.written as f64;
         let written = metrics.written;
-        let [given, device] = process_writes();
+        let [syscall_bytes, device] = process_writes();
         println!(
             "| {name} | {:.1} | {:.2} | {:.2} | {:.3} | {:.2} | {:.2} | {:.2} | {:.2} | {:.0} | {} / {} | {:.2} |",
             self.written as f64 / 1e9,
-            of(written.wal),
-            of(written.flush - written.cold.min(written.flush)),
-            of(written.compaction),
-            of(written.cold),
-            of(written.total()),
-            of(given - self.io_before[0]),
-            of(device - self.io_before[1]),
+            ratio(written.wal),
+            ratio(written.flush - written.cold.min(written.flush)),
+            ratio(written.compaction),
+            ratio(written.cold),
+            ratio(written.total()),
+            ratio(syscall_bytes - self.io_before[0]),
+            ratio(device - self.io_before[1]),
             self.written as f64 / 1e6 / seconds,
             metrics.sync_ns.quantile(0.5) / 1000,
             metrics.sync_ns.quantile(0.99) / 1000,
-            folder_bytes(folder) as f64 / live.max(1) as f64,
+            dir_bytes(dir) as f64 / live.max(1) as f64,
         );
     }
 }
 
-fn queue(folder: &Path, total: u64) {
-    let mut load = Load::new(folder);
-    (0..GROUPS).for_each(|group| load.log().open_group(GroupId(group), Kept::Synced).unwrap());
-    let kept = total / 4;
+fn queue(dir: &Path, total: u64) {
+    let mut load = Load::new(dir);
+    (0..GROUPS).for_each(|group| load.log().open_group(GroupId(group), Durability::Synced).unwrap());
+    let retained = total / 4;
     let entry = 64 * 1024 - 64;
     let mut next = 0;
     while load.written < total {
         for group in 0..GROUPS {
-            let data = load.numbers.fill(entry);
+            let data = load.rng.fill(entry);
             load.append(GroupId(group), vec![Entry { index: next, data }]);
             load.wait(4 * IN_FLIGHT);
         }
         next += 1;
-        let kept_entries = kept / u64::from(GROUPS) / entry as u64;
-        if next > kept_entries && next.is_multiple_of(16) {
-            (0..GROUPS).for_each(|group| load.purge(GroupId(group), next - kept_entries));
+        let retained_entries = retained / u64::from(GROUPS) / entry as u64;
+        if next > retained_entries && next.is_multiple_of(16) {
+            (0..GROUPS).for_each(|group| load.purge(GroupId(group), next - retained_entries));
         }
         load.clean();
     }
-    load.report("queue", folder, kept);
+    load.report("queue", dir, retained);
 }
 
 /// A workload that writes multi-record entries to one group.
 struct Records {
     load: Load,
-    needed: Arc<Needed>,
+    live_records: Arc<LiveRecords>,
     next: u64,
 }
 
 impl Records {
-    fn new(folder: &Path) -> Records {
-        let load = Load::new(folder);
-        let needed = Arc::new(Needed::default());
-        load.log().open_group(GroupId(1), Kept::Synced).unwrap();
-        load.log().set_liveness(GroupId(1), needed.clone());
+    fn new(dir: &Path) -> Records {
+        let load = Load::new(dir);
+        let live_records = Arc::new(LiveRecords::default());
+        load.log().open_group(GroupId(1), Durability::Synced).unwrap();
+        load.log().set_liveness(GroupId(1), live_records.clone());
         Records {
             load,
-            needed,
+            live_records,
             next: 0,
         }
     }
@@ -219,8 +219,8 @@ impl Records {
     fn append(&mut self) {
         let entries = (0..4).map(|k| {
             let mut data = BytesMut::from(&u16::MAX.to_le_bytes()[..]);
-            data.extend_from_slice(&self.load.numbers.fill(RECORD * RECORDS));
-            self.needed.0.lock().push(u16::MAX);
+            data.extend_from_slice(&self.load.rng.fill(RECORD * RECORDS));
+            self.live_records.0.lock().push(u16::MAX);
             Entry {
                 index: self.next + k,
                 data: data.freeze(),
@@ -237,14 +237,14 @@ impl Records {
         self.load.clean();
     }
 
-    fn report(self, name: &str, folder: &Path) {
-        let live = self.needed.live_bytes(0..self.next);
-        self.load.report(name, folder, live);
+    fn report(self, name: &str, dir: &Path) {
+        let live = self.live_records.live_bytes(0..self.next);
+        self.load.report(name, dir, live);
     }
 }
 
-fn mixed(folder: &Path, total: u64) {
-    let mut records = Records::new(folder);
+fn mixed(dir: &Path, total: u64) {
+    let mut records = Records::new(dir);
     let short = (1 << 30) / (RECORD * RECORDS) as u64;
     let mut expired = 0;
     while records.load.written < total {
@@ -252,32 +252,32 @@ fn mixed(folder: &Path, total: u64) {
         while expired + short < records.next {
             let mut mask = 0;
             for bit in 0..RECORDS {
-                mask |= u16::from(records.load.numbers.next().is_multiple_of(10)) << bit;
+                mask |= u16::from(records.load.rng.next().is_multiple_of(10)) << bit;
             }
-            records.needed.0.lock()[expired as usize] = mask;
+            records.live_records.0.lock()[expired as usize] = mask;
             expired += 1;
         }
     }
-    records.report("mixed", folder);
+    records.report("mixed", dir);
 }
 
-fn kv(folder: &Path, total: u64) {
-    let mut records = Records::new(folder);
+fn kv(dir: &Path, total: u64) {
+    let mut records = Records::new(dir);
     let keys = total / 10 / RECORD as u64;
-    let mut places: Vec<Option<(u32, u8)>> = vec![None; keys as usize];
+    let mut locations: Vec<Option<(u32, u8)>> = vec![None; keys as usize];
     while records.load.written < total {
         let first = records.next;
         records.append();
         for index in first..records.next {
             for bit in 0..RECORDS as u8 {
-                let key = (records.load.numbers.next() % keys) as usize;
-                if let Some((entry, bit)) = places[key].replace((index as u32, bit)) {
-                    records.needed.0.lock()[entry as usize] &= !(1 << bit);
+                let key = (records.load.rng.next() % keys) as usize;
+                if let Some((entry, bit)) = locations[key].replace((index as u32, bit)) {
+                    records.live_records.0.lock()[entry as usize] &= !(1 << bit);
                 }
             }
         }
     }
-    records.report("kv", folder);
+    records.report("kv", dir);
 }
 
 /// Returns the kernel's counts of bytes written by this process, and of bytes in the pages that it dirtied.
@@ -289,22 +289,22 @@ fn process_writes() -> [u64; 2] {
     })
 }
 
-fn folder_bytes(folder: &Path) -> u64 {
+fn dir_bytes(dir: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
-    let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
-    let of = |entry: std::fs::DirEntry| match entry.file_type().unwrap().is_dir() {
-        true => folder_bytes(&entry.path()),
+    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
+    let size_of_entry = |entry: std::fs::DirEntry| match entry.file_type().unwrap().is_dir() {
+        true => dir_bytes(&entry.path()),
         false if entry.file_name() == "ballast" => 0,
         false => entry.metadata().map_or(0, |meta| meta.blocks() * 512),
     };
-    entries.map(of).sum()
+    entries.map(size_of_entry).sum()
 }
 
 fn main() {
     let mut names = Vec::new();
     let mut total = 6 << 30;
     let mut args = std::env::args().skip(1);
-    let folder = PathBuf::from(args.next().expect("a folder that may be removed"));
+    let dir = PathBuf::from(args.next().expect("a folder that may be removed"));
     while let Some(arg) = args.next() {
         match arg.as_str() {
             "--gb" => total = args.next().unwrap().parse::<u64>().unwrap() << 30,
@@ -323,11 +323,11 @@ fn main() {
     println!("|---|---|---|---|---|---|---|---|---|---|---|---|");
     for name in &names {
         match name.as_str() {
-            "queue" => queue(&folder, total),
-            "mixed" => mixed(&folder, total),
-            "kv" => kv(&folder, total),
+            "queue" => queue(&dir, total),
+            "mixed" => mixed(&dir, total),
+            "kv" => kv(&dir, total),
             other => println!("{other} is no work"),
         }
     }
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&dir);
 }

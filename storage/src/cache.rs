@@ -12,14 +12,14 @@ type Key = (GroupId, u64, u64, u64);
 
 /// A cache limited in bytes, with second-chance (CLOCK) eviction.
 pub struct FrameCache {
-    bound: usize,
+    max_bytes: usize,
     frames: Mutex<Frames>,
 }
 
 #[derive(Default)]
 struct Frames {
     by_key: BTreeMap<Key, Cached>,
-    line: VecDeque<Key>,
+    eviction_queue: VecDeque<Key>,
     bytes: usize,
 }
 
@@ -29,15 +29,15 @@ struct Cached {
 }
 
 impl FrameCache {
-    pub fn new(bound: usize) -> FrameCache {
+    pub fn new(max_bytes: usize) -> FrameCache {
         FrameCache {
-            bound,
+            max_bytes,
             frames: Mutex::default(),
         }
     }
 
-    pub fn bound(&self) -> usize {
-        self.bound
+    pub fn max_bytes(&self) -> usize {
+        self.max_bytes
     }
 
     /// Returns the cached frame that covers `index` in this segment and truncation generation.
@@ -50,7 +50,7 @@ impl FrameCache {
     }
 
     pub fn put(&self, group: GroupId, segment: u64, generation: u64, frame: Frame) {
-        if frame.size() > self.bound {
+        if frame.size() > self.max_bytes {
             return;
         }
         let mut frames = self.lock();
@@ -58,10 +58,10 @@ impl FrameCache {
         let size = frame.size();
         match frames.by_key.insert(key, Cached { frame, used: false }) {
             Some(old) => frames.bytes -= old.frame.size(),
-            None => frames.line.push_back(key),
+            None => frames.eviction_queue.push_back(key),
         }
         frames.bytes += size;
-        while frames.bytes > self.bound {
+        while frames.bytes > self.max_bytes {
             frames.evict();
         }
     }
@@ -73,11 +73,13 @@ impl FrameCache {
 
 impl Frames {
     fn evict(&mut self) {
-        let Some(key) = self.line.pop_front() else { return };
+        let Some(key) = self.eviction_queue.pop_front() else {
+            return;
+        };
         match self.by_key.get_mut(&key) {
             Some(cached) if cached.used => {
                 cached.used = false;
-                self.line.push_back(key);
+                self.eviction_queue.push_back(key);
             }
             Some(_) => {
                 if let Some(old) = self.by_key.remove(&key) {
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_what_is_used_and_its_bound() {
+    fn evicts_unused_frames_to_stay_within_its_limit() {
         let cache = FrameCache::new(4 * frame(0).size());
         for first in 0..4 {
             cache.put(GroupId(1), 1, 0, frame(first));
@@ -114,6 +116,6 @@ mod tests {
         assert!(cache.get(GroupId(1), 1, 0, 0).is_some());
         assert!(cache.get(GroupId(1), 1, 0, 1).is_none());
         assert!(cache.get(GroupId(1), 1, 1, 0).is_none());
-        assert!(cache.lock().bytes <= cache.bound);
+        assert!(cache.lock().bytes <= cache.max_bytes);
     }
 }

@@ -4,13 +4,13 @@ use std::fmt;
 use std::ops::Range;
 use std::path::Path;
 
-use crate::folder::Folder;
+use crate::data_dir::DataDir;
 use crate::inspect::{check_manifests, check_staged, mismatches, missing_writes, read_watermark};
 use crate::log::{GroupId, StorageError};
 use crate::options::Options;
 use crate::rocks::db::{Access, LogDb};
 use crate::rocks::recover::{Recovered, recover};
-use crate::rocks::salvage::check_ended;
+use crate::rocks::salvage::check_repair_finished;
 use crate::rocks::state::RocksState;
 use crate::rocks::verify::{Extent, verify};
 
@@ -32,7 +32,7 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn is_whole(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         self.damage.is_empty()
     }
 
@@ -66,7 +66,7 @@ impl fmt::Display for Report {
                 )?;
             }
         }
-        match self.is_whole() {
+        match self.is_intact() {
             true => writeln!(f, "the store is intact"),
             false => writeln!(f, "damaged locations: {}", self.damage.len()),
         }
@@ -77,21 +77,21 @@ impl fmt::Display for Report {
 ///
 /// # Errors
 /// The directory is in use or holds no store. Corruption is not an error: it is listed in the report.
-pub fn check(folder: &Path, options: &Options) -> Result<Report, StorageError> {
-    let folder = Folder::existing(folder)?;
-    let _lock = folder.lock()?;
+pub fn check(dir: &Path, options: &Options) -> Result<Report, StorageError> {
+    let dir = DataDir::existing(dir)?;
+    let _lock = dir.lock()?;
 
     let mut report = Report::default();
-    if let Err(error) = check_ended(&folder) {
+    if let Err(error) = check_repair_finished(&dir) {
         report.add(error);
     }
-    let recovered = check_log(&folder, options, &mut report)
+    let recovered = check_log(&dir, options, &mut report)
         .map_err(|error| report.add(error))
         .unwrap_or_default();
-    let rows = RocksState::open(&folder.state(), Access::Read, options, None).and_then(|state| {
+    let rows = RocksState::open(&dir.state(), Access::Read, options, None).and_then(|state| {
         let rows = state.verify()?;
         check_staged(&state, &recovered)?;
-        mismatches(&folder, &state, &recovered, options)
+        mismatches(&dir, &state, &recovered, options)
             .into_iter()
             .for_each(|error| report.add(error));
         Ok(rows)
@@ -103,17 +103,17 @@ pub fn check(folder: &Path, options: &Options) -> Result<Report, StorageError> {
     Ok(report)
 }
 
-fn check_log(folder: &Folder, options: &Options, report: &mut Report) -> Result<Recovered, StorageError> {
-    let durable = read_watermark(folder)
+fn check_log(dir: &DataDir, options: &Options, report: &mut Report) -> Result<Recovered, StorageError> {
+    let durable = read_watermark(dir)
         .map_err(|error| report.add(error))
         .unwrap_or_default();
-    if let Err(error) = check_manifests(folder, &durable.1) {
+    if let Err(error) = check_manifests(dir, &durable.1) {
         report.add(error);
     }
-    let db = LogDb::open(folder, Access::Read, options)?;
+    let db = LogDb::open(dir, Access::Read, options)?;
     let recovered = recover(&db)?;
     report.groups = recovered.groups.len() as u64;
-    missing_writes(folder, &db, &recovered, &durable)
+    missing_writes(dir, &db, &recovered, &durable)
         .into_iter()
         .for_each(|error| report.add(error));
     let verified = verify(&db, &recovered, Extent::All)?;

@@ -13,7 +13,7 @@ pub trait Clock: Send + Sync + 'static {
 
 /// The disk capacity still available to this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Free {
+pub struct DiskFree {
     pub bytes: u64,
     /// Available inodes.
     pub files: u64,
@@ -21,9 +21,9 @@ pub struct Free {
 
 /// Statistics of the file system that holds a directory.
 pub trait Disk: Send + Sync + 'static {
-    fn free(&self, folder: &Path) -> io::Result<Free>;
+    fn free(&self, dir: &Path) -> io::Result<DiskFree>;
     /// Total size of the file system.
-    fn size_bytes(&self, folder: &Path) -> io::Result<u64>;
+    fn size_bytes(&self, dir: &Path) -> io::Result<u64>;
 }
 
 /// The clock and disk statistics that a store uses.
@@ -60,9 +60,9 @@ impl Clock for SystemClock {
 struct SystemDisk;
 
 impl Disk for SystemDisk {
-    fn free(&self, folder: &Path) -> io::Result<Free> {
-        let stat = rustix::fs::statvfs(folder)?;
-        Ok(Free {
+    fn free(&self, dir: &Path) -> io::Result<DiskFree> {
+        let stat = rustix::fs::statvfs(dir)?;
+        Ok(DiskFree {
             bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
             // File systems that allocate inodes dynamically report a total of zero.
             files: if stat.f_files == 0 {
@@ -73,8 +73,8 @@ impl Disk for SystemDisk {
         })
     }
 
-    fn size_bytes(&self, folder: &Path) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(folder)?;
+    fn size_bytes(&self, dir: &Path) -> io::Result<u64> {
+        let stat = rustix::fs::statvfs(dir)?;
         Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
     }
 }

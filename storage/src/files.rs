@@ -6,15 +6,15 @@ use rustix::process::{Resource, getrlimit};
 const DATABASES: u64 = 3;
 
 /// Descriptors that a database needs besides its tables: WALs, manifest, lock, directories and files being written.
-const OTHERS: u64 = 13;
+const NON_TABLE_FILES: u64 = 13;
 
 /// Minimum and maximum open tables per database.
-const TABLES: std::ops::RangeInclusive<u64> = 20..=512;
+const OPEN_TABLES: std::ops::RangeInclusive<u64> = 20..=512;
 
 /// Returns the store's share of the process's descriptor `limit`: a quarter, within fixed bounds. Other users, such as
 /// connections, must leave this many free.
 pub const fn open_files(limit: u64) -> u64 {
-    (tables(limit) + OTHERS) * DATABASES
+    (tables(limit) + NON_TABLE_FILES) * DATABASES
 }
 
 /// Maximum open tables per database, given this process's limit.
@@ -24,12 +24,12 @@ pub(crate) fn open_tables() -> i32 {
 }
 
 const fn tables(limit: u64) -> u64 {
-    let share = (limit / 4 / DATABASES).saturating_sub(OTHERS);
-    let (least, most) = (*TABLES.start(), *TABLES.end());
-    if share < least {
-        least
-    } else if share > most {
-        most
+    let share = (limit / 4 / DATABASES).saturating_sub(NON_TABLE_FILES);
+    let (min, max) = (*OPEN_TABLES.start(), *OPEN_TABLES.end());
+    if share < min {
+        min
+    } else if share > max {
+        max
     } else {
         share
     }

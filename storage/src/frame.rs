@@ -13,21 +13,21 @@ use bytes::Bytes;
 use crate::log::GroupId;
 
 const VERSION: u8 = 1;
-const HEADER: usize = 8;
-const CHECKSUM: usize = 4;
+const HEADER_BYTES: usize = 8;
+const CHECKSUM_BYTES: usize = 4;
 const ABSENT: u32 = 1 << 31;
 
-pub const KEY: usize = 20;
+pub const KEY_BYTES: usize = 20;
 
 /// Bytes per entry in a frame, in addition to its data.
 pub const ENTRY_OVERHEAD: usize = 4;
 
 /// Approximate bytes per frame on disk, in addition to its entries.
-pub const FRAME_OVERHEAD: usize = HEADER + CHECKSUM + KEY + 32;
+pub const FRAME_OVERHEAD: usize = HEADER_BYTES + CHECKSUM_BYTES + KEY_BYTES + 32;
 
 /// Builds a frame's key. Keys sort by segment, group and first index.
-pub fn key(segment: u64, group: GroupId, first: u64) -> [u8; KEY] {
-    let mut key = [0; KEY];
+pub fn key(segment: u64, group: GroupId, first: u64) -> [u8; KEY_BYTES] {
+    let mut key = [0; KEY_BYTES];
     key[..8].copy_from_slice(&segment.to_be_bytes());
     key[8..12].copy_from_slice(&group.0.to_be_bytes());
     key[12..].copy_from_slice(&first.to_be_bytes());
@@ -38,34 +38,34 @@ pub fn key(segment: u64, group: GroupId, first: u64) -> [u8; KEY] {
 pub fn parse_key(key: &[u8]) -> Option<(u64, GroupId, u64)> {
     let segment = u64::from_be_bytes(key.get(..8)?.try_into().ok()?);
     let group = u32::from_be_bytes(key.get(8..12)?.try_into().ok()?);
-    let first = u64::from_be_bytes(key.get(12..KEY)?.try_into().ok()?);
-    (key.len() == KEY).then_some((segment, GroupId(group), first))
+    let first = u64::from_be_bytes(key.get(12..KEY_BYTES)?.try_into().ok()?);
+    (key.len() == KEY_BYTES).then_some((segment, GroupId(group), first))
 }
 
 fn checksum(group: GroupId, first: u64, body: &[u8]) -> u32 {
-    let mut place = [0; 12];
-    place[..4].copy_from_slice(&group.0.to_le_bytes());
-    place[4..].copy_from_slice(&first.to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c(&place), body)
+    let mut identity = [0; 12];
+    identity[..4].copy_from_slice(&group.0.to_le_bytes());
+    identity[4..].copy_from_slice(&first.to_le_bytes());
+    crc32c::crc32c_append(crc32c::crc32c(&identity), body)
 }
 
 /// Encodes a frame into `out`, replacing its contents. The entries must total less than 2 GiB.
 pub fn encode(group: GroupId, first: u64, entries: &[Option<Bytes>], out: &mut Vec<u8>) {
     out.clear();
     let data: usize = entries.iter().flatten().map(Bytes::len).sum();
-    out.reserve(HEADER + entries.len() * ENTRY_OVERHEAD + data + CHECKSUM);
+    out.reserve(HEADER_BYTES + entries.len() * ENTRY_OVERHEAD + data + CHECKSUM_BYTES);
     out.extend_from_slice(&[VERSION, 0, 0, 0]);
     out.extend_from_slice(&(entries.len() as u32).to_le_bytes());
     let mut end = 0u32;
     for entry in entries {
-        let mark = match entry {
+        let end_offset = match entry {
             Some(data) => {
                 end += data.len() as u32;
                 end
             }
             None => end | ABSENT,
         };
-        out.extend_from_slice(&mark.to_le_bytes());
+        out.extend_from_slice(&end_offset.to_le_bytes());
     }
     for data in entries.iter().flatten() {
         out.extend_from_slice(data);
@@ -85,9 +85,9 @@ pub struct Frame {
 impl Frame {
     /// Verifies a stored value's checksum and structure.
     pub fn decode(group: GroupId, first: u64, value: Bytes) -> Result<Frame, &'static str> {
-        let body_len = value.len().checked_sub(CHECKSUM).ok_or("truncated frame")?;
+        let body_len = value.len().checked_sub(CHECKSUM_BYTES).ok_or("truncated frame")?;
         let (body, sum) = value.split_at(body_len);
-        if body.len() < HEADER {
+        if body.len() < HEADER_BYTES {
             return Err("truncated frame");
         }
         if sum != checksum(group, first, body).to_le_bytes() {
@@ -98,16 +98,16 @@ impl Frame {
         }
         let frame = Frame {
             first,
-            count: word(body, 4),
+            count: read_u32(body, 4),
             value,
         };
-        let data = HEADER + frame.count as usize * ENTRY_OVERHEAD;
+        let data = HEADER_BYTES + frame.count as usize * ENTRY_OVERHEAD;
         let length = body_len
             .checked_sub(data)
             .ok_or("entries exceed the frame length")?;
         let mut end = 0;
-        for place in 0..frame.count {
-            let next = frame.end(place) & !ABSENT;
+        for position in 0..frame.count {
+            let next = frame.end(position) & !ABSENT;
             if next < end || next as usize > length {
                 return Err("entries exceed the frame length");
             }
@@ -139,26 +139,26 @@ impl Frame {
         if !self.covers(index) {
             return None;
         }
-        let place = (index - self.first) as u32;
-        let end = self.end(place);
+        let position = (index - self.first) as u32;
+        let end = self.end(position);
         if end & ABSENT != 0 {
             return None;
         }
-        let start = if place == 0 {
+        let start = if position == 0 {
             0
         } else {
-            self.end(place - 1) & !ABSENT
+            self.end(position - 1) & !ABSENT
         };
-        let data = HEADER + self.count as usize * ENTRY_OVERHEAD;
+        let data = HEADER_BYTES + self.count as usize * ENTRY_OVERHEAD;
         Some(self.value.slice(data + start as usize..data + end as usize))
     }
 
-    fn end(&self, place: u32) -> u32 {
-        word(&self.value, HEADER + place as usize * ENTRY_OVERHEAD)
+    fn end(&self, position: u32) -> u32 {
+        read_u32(&self.value, HEADER_BYTES + position as usize * ENTRY_OVERHEAD)
     }
 }
 
-fn word(bytes: &[u8], at: usize) -> u32 {
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
@@ -182,14 +182,14 @@ mod tests {
             encode(GroupId(7), first, &entries, &mut value);
             let frame = Frame::decode(GroupId(7), first, value.into()).unwrap();
             prop_assert_eq!(frame.next() - first, entries.len() as u64);
-            for (place, entry) in entries.iter().enumerate() {
-                prop_assert_eq!(&frame.get(first + place as u64), entry);
+            for (position, entry) in entries.iter().enumerate() {
+                prop_assert_eq!(&frame.get(first + position as u64), entry);
             }
             prop_assert_eq!(frame.get(frame.next()), None);
         }
 
         #[test]
-        fn a_flipped_bit_is_found(entries in prop::collection::vec(entry(), 1..20), at: prop::sample::Index, bit in 0u32..8) {
+        fn flipped_bit_is_detected(entries in prop::collection::vec(entry(), 1..20), at: prop::sample::Index, bit in 0u32..8) {
             let mut value = Vec::new();
             encode(GroupId(7), 3, &entries, &mut value);
             let at = at.index(value.len());
@@ -198,7 +198,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_survived(value in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(value in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = Frame::decode(GroupId(7), 3, value.into());
         }
 
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_of_another_place_is_found() {
+    fn frame_under_the_wrong_key_is_detected() {
         let mut value = Vec::new();
         encode(GroupId(7), 3, &[Some(Bytes::from_static(b"x"))], &mut value);
         assert!(Frame::decode(GroupId(8), 3, value.clone().into()).is_err());

@@ -8,22 +8,22 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::directory::{Run, Runs};
-use crate::log::{Bounds, GroupId, Kept, Liveness, Note};
+use crate::log::{Bounds, Durability, GroupId, Liveness, Note};
 use crate::pins::Pins;
+use crate::segment_index::{Run, Runs};
 
 /// Entries sampled to estimate the size of a range in an in-memory group.
 const SAMPLES: u64 = 1024;
 /// Maximum notes per group.
-const NOTES: usize = 8;
+const MAX_NOTES: usize = 8;
 
 /// One group's log.
 pub struct Group {
     pub id: GroupId,
-    kept: AtomicU8,
+    durability: AtomicU8,
     /// Held from a state change until its operation is queued for the writer, so that both happen in the same order. The writer
     /// never takes it.
-    pub order: Mutex<()>,
+    pub submit_order: Mutex<()>,
     state: Mutex<State>,
     liveness: Mutex<Option<Arc<dyn Liveness>>>,
     pub pins: Pins,
@@ -37,11 +37,11 @@ pub struct State {
     /// One past the last index on disk, including entries that a pending truncation will remove.
     pub written: u64,
     /// Start indexes of the truncations queued for the writer. A reset counts as a truncation at 0.
-    cuts: VecDeque<u64>,
+    pending_truncations: VecDeque<u64>,
     /// Resets queued for the writer. While there are any, `runs` describes the obsolete log.
-    resets: u32,
+    pending_resets: u32,
     /// The lowest index at which an entry may still be restored.
-    pub restored: u64,
+    pub next_restorable: u64,
     /// Incremented on each truncation, to invalidate cached frames that may contain removed entries.
     pub generation: u64,
     /// Only the writer changes this.
@@ -49,27 +49,27 @@ pub struct State {
     tail: VecDeque<Bytes>,
     /// All entries of an in-memory group.
     memory: BTreeMap<u64, Bytes>,
-    notes: [Option<Bytes>; NOTES],
+    notes: [Option<Bytes>; MAX_NOTES],
 }
 
 /// The location of an entry.
 #[derive(Debug)]
-pub enum Place {
-    Here(Bytes),
+pub enum Location {
+    InMemory(Bytes),
     /// In this run's segment, as of the given truncation generation.
-    In(Run, u64),
-    Nowhere,
+    OnDisk(Run, u64),
+    Absent,
 }
 
 /// A group's log as recovered from disk.
 #[derive(Clone, Debug, Default)]
-pub struct Found {
+pub struct RecoveredGroup {
     pub first: u64,
     pub runs: Runs,
     pub notes: Vec<(u8, Bytes)>,
 }
 
-impl Found {
+impl RecoveredGroup {
     /// The next index to append.
     pub fn next(&self) -> u64 {
         self.runs.next().unwrap_or(0).max(self.first)
@@ -78,26 +78,26 @@ impl Found {
 
 impl Group {
     /// Creates a group from its recovered state. It counts as [`Durability::Synced`] until it is opened.
-    pub fn new(id: GroupId, found: Found) -> Group {
-        let next = found.next();
-        let below = found.runs.iter().filter(|run| run.first < found.first);
+    pub fn new(id: GroupId, recovered: RecoveredGroup) -> Group {
+        let next = recovered.next();
+        let below = recovered.runs.iter().filter(|run| run.first < recovered.first);
         let mut state = State {
-            first: found.first,
-            restored: below.last().map_or(0, |run| run.last + 1),
+            first: recovered.first,
+            next_restorable: below.last().map_or(0, |run| run.last + 1),
             next,
             written: next,
-            runs: found.runs,
+            runs: recovered.runs,
             ..State::default()
         };
-        for (note, value) in found.notes {
-            if let Some(place) = state.notes.get_mut(usize::from(note)) {
-                *place = Some(value);
+        for (note, value) in recovered.notes {
+            if let Some(slot) = state.notes.get_mut(usize::from(note)) {
+                *slot = Some(value);
             }
         }
         Group {
             id,
-            kept: AtomicU8::new(0),
-            order: Mutex::default(),
+            durability: AtomicU8::new(0),
+            submit_order: Mutex::default(),
             state: Mutex::new(state),
             liveness: Mutex::default(),
             pins: Pins::default(),
@@ -105,29 +105,29 @@ impl Group {
     }
 
     /// The group's durability, or `None` if it has not been opened.
-    pub fn opened(&self) -> Option<Kept> {
-        match self.kept.load(Ordering::Acquire) {
+    pub fn opened_durability(&self) -> Option<Durability> {
+        match self.durability.load(Ordering::Acquire) {
             0 => None,
-            1 => Some(Kept::Synced),
-            2 => Some(Kept::Async),
-            _ => Some(Kept::Memory),
+            1 => Some(Durability::Synced),
+            2 => Some(Durability::Async),
+            _ => Some(Durability::Memory),
         }
     }
 
-    pub fn kept(&self) -> Kept {
-        self.opened().unwrap_or(Kept::Synced)
+    pub fn durability(&self) -> Durability {
+        self.opened_durability().unwrap_or(Durability::Synced)
     }
 
-    pub fn open(&self, kept: Kept) {
-        let number = match kept {
-            Kept::Synced => 1,
-            Kept::Async => 2,
-            Kept::Memory => 3,
+    pub fn open(&self, durability: Durability) {
+        let number = match durability {
+            Durability::Synced => 1,
+            Durability::Async => 2,
+            Durability::Memory => 3,
         };
-        if kept == Kept::Memory {
+        if durability == Durability::Memory {
             *self.lock() = State::default();
         }
-        self.kept.store(number, Ordering::Release);
+        self.durability.store(number, Ordering::Release);
     }
 
     pub fn lock(&self) -> MutexGuard<'_, State> {
@@ -153,16 +153,16 @@ impl Group {
 
 impl State {
     /// Appends entries in memory and returns their first index.
-    pub fn append(&mut self, entries: impl IntoIterator<Item = Bytes>, kept: Kept) -> u64 {
+    pub fn append(&mut self, entries: impl IntoIterator<Item = Bytes>, durability: Durability) -> u64 {
         let first = self.next;
         for data in entries {
-            match kept {
-                Kept::Memory => drop(self.memory.insert(self.next, data)),
-                Kept::Synced | Kept::Async => self.tail.push_back(data),
+            match durability {
+                Durability::Memory => drop(self.memory.insert(self.next, data)),
+                Durability::Synced | Durability::Async => self.tail.push_back(data),
             }
             self.next += 1;
         }
-        if kept == Kept::Memory {
+        if durability == Durability::Memory {
             self.written = self.next;
         }
         first
@@ -175,7 +175,10 @@ impl State {
 
     /// One past the last index that is on disk and not subject to a pending truncation.
     pub fn durable(&self) -> u64 {
-        self.cuts.iter().copied().fold(self.written, u64::min)
+        self.pending_truncations
+            .iter()
+            .copied()
+            .fold(self.written, u64::min)
     }
 
     /// Evicts the tail up to `last`. Stops at the durable index, because these indexes may have been truncated and reused.
@@ -184,38 +187,38 @@ impl State {
         while self.tail_first() < end && self.tail.pop_front().is_some() {}
     }
 
-    pub fn place(&self, index: u64) -> Place {
+    pub fn locate(&self, index: u64) -> Location {
         if index >= self.next {
-            return Place::Nowhere;
+            return Location::Absent;
         }
         if let Some(data) = self.memory.get(&index) {
-            return Place::Here(data.clone());
+            return Location::InMemory(data.clone());
         }
-        if let Some(place) = index.checked_sub(self.tail_first()) {
+        if let Some(slot) = index.checked_sub(self.tail_first()) {
             return self
                 .tail
-                .get(place as usize)
-                .map_or(Place::Nowhere, |data| Place::Here(data.clone()));
+                .get(slot as usize)
+                .map_or(Location::Absent, |data| Location::InMemory(data.clone()));
         }
         match self.runs.find(index) {
-            Some(run) if self.resets == 0 => self.in_run(run),
-            _ => Place::Nowhere,
+            Some(run) if self.pending_resets == 0 => self.location_in_run(run),
+            _ => Location::Absent,
         }
     }
 
     /// Returns the first index at or after `index` that may have an entry, and its location.
-    pub fn place_from(&self, index: u64) -> Option<(u64, Place)> {
+    pub fn locate_from(&self, index: u64) -> Option<(u64, Location)> {
         if let Some((index, data)) = self.memory.range(index..).next() {
-            return Some((*index, Place::Here(data.clone())));
+            return Some((*index, Location::InMemory(data.clone())));
         }
         let tail = self.tail_first();
-        let run = self.runs.from(index).filter(|_| self.resets == 0);
+        let run = self.runs.at_or_after(index).filter(|_| self.pending_resets == 0);
         match run.filter(|run| index < tail && run.first < tail) {
-            Some(run) => Some((index.max(run.first), self.in_run(run))),
+            Some(run) => Some((index.max(run.first), self.location_in_run(run))),
             None => {
                 let index = index.max(tail);
                 let data = self.tail.get((index - tail) as usize)?;
-                Some((index, Place::Here(data.clone())))
+                Some((index, Location::InMemory(data.clone())))
             }
         }
     }
@@ -233,10 +236,10 @@ impl State {
         lengths.sum::<u64>() * step
     }
 
-    fn in_run(&self, mut run: Run) -> Place {
+    fn location_in_run(&self, mut run: Run) -> Location {
         // From the start of the tail on, the run may hold truncated entries that the writer has not removed yet.
         run.last = run.last.min(self.tail_first() - 1);
-        Place::In(run, self.generation)
+        Location::OnDisk(run, self.generation)
     }
 
     /// Removes the entries from `from` on.
@@ -244,36 +247,36 @@ impl State {
         if from >= self.next {
             return;
         }
-        let kept = from.saturating_sub(self.tail_first()) as usize;
-        self.tail.truncate(kept);
+        let remaining = from.saturating_sub(self.tail_first()) as usize;
+        self.tail.truncate(remaining);
         self.memory.split_off(&from);
         self.next = from;
         self.first = self.first.min(from);
     }
 
     /// Records a truncation queued for the writer.
-    pub fn begin_cut(&mut self, from: u64) {
-        self.cuts.push_back(from);
+    pub fn begin_truncation(&mut self, from: u64) {
+        self.pending_truncations.push_back(from);
     }
 
     /// Drops all entries. The log continues at `next`.
     pub fn reset(&mut self, next: u64) {
         self.tail.clear();
         self.memory.clear();
-        (self.first, self.next, self.restored) = (next, next, 0);
+        (self.first, self.next, self.next_restorable) = (next, next, 0);
     }
 
     /// Records a reset queued for the writer.
     pub fn begin_reset(&mut self) {
-        self.cuts.push_back(0);
-        self.resets += 1;
+        self.pending_truncations.push_back(0);
+        self.pending_resets += 1;
     }
 
     /// Completes the oldest pending reset, which is now on disk.
     pub fn end_reset(&mut self, next: u64) {
-        self.resets -= 1;
+        self.pending_resets -= 1;
         self.written = next;
-        self.end_cut(Runs::default());
+        self.end_truncation(Runs::default());
     }
 
     /// Inserts a restored entry of an in-memory group.
@@ -282,8 +285,8 @@ impl State {
     }
 
     /// Completes the oldest pending truncation, which is now on disk. `runs` are the remaining runs.
-    pub fn end_cut(&mut self, runs: Runs) {
-        self.cuts.pop_front();
+    pub fn end_truncation(&mut self, runs: Runs) {
+        self.pending_truncations.pop_front();
         self.generation += 1;
         self.runs = runs;
     }
@@ -292,7 +295,7 @@ impl State {
     /// indexes can be restored.
     pub fn purge(&mut self, first: u64) {
         if first > self.first {
-            (self.first, self.restored) = (first, first.min(self.next));
+            (self.first, self.next_restorable) = (first, first.min(self.next));
         }
         if self.first > self.next {
             self.tail.clear();
@@ -306,8 +309,8 @@ impl State {
 
     /// Sets a note, or removes it if `value` is `None`.
     pub fn set_note(&mut self, note: Note, value: Option<Bytes>) {
-        if let Some(place) = self.notes.get_mut(note as usize) {
-            *place = value;
+        if let Some(slot) = self.notes.get_mut(note as usize) {
+            *slot = value;
         }
     }
 

@@ -2,17 +2,17 @@
 //!
 //! They run before anything is opened for writing, because RocksDB then discards whatever looks like a torn write.
 
-use crate::folder::{Folder, damaged};
-use crate::group::Found;
+use crate::data_dir::{DataDir, damaged};
+use crate::group::RecoveredGroup;
 use crate::log::{Bounds, GroupId, Note, StorageError};
 use crate::options::Options;
 use crate::rocks::db::{Access, LogDb};
 use crate::rocks::recover::{Recovered, recover};
-use crate::rocks::salvage::check_ended;
+use crate::rocks::salvage::check_repair_finished;
 use crate::rocks::state::RocksState;
 use crate::rocks::verify::{Extent, verify};
 use crate::state::StateStore;
-use crate::watermark::{Databases, Marks, Watermark};
+use crate::watermark::{DatabaseMarks, Marks, Watermark};
 
 /// Startup fully verifies a state up to this size. A larger one would take seconds, so it is verified as it is read.
 const VERIFIED_STATE_BYTES: u64 = 64 << 20;
@@ -32,28 +32,25 @@ pub enum Mismatch {
 
 /// Returns the recovered log, and any corruption that still allows read-only use. Worse corruption is an error. Purged entries
 /// are not verified until they are read.
-pub fn inspect(
-    folder: &Folder,
-    options: &Options,
-) -> Result<(Recovered, Option<StorageError>), StorageError> {
-    check_ended(folder)?;
-    let (marks, databases) = read_watermark(folder)?;
-    check_manifests(folder, &databases)?;
-    let db = LogDb::open(folder, Access::Read, options)?;
-    let state = RocksState::open(&folder.state(), Access::Read, options, None)?;
+pub fn inspect(dir: &DataDir, options: &Options) -> Result<(Recovered, Option<StorageError>), StorageError> {
+    check_repair_finished(dir)?;
+    let (marks, databases) = read_watermark(dir)?;
+    check_manifests(dir, &databases)?;
+    let db = LogDb::open(dir, Access::Read, options)?;
+    let state = RocksState::open(&dir.state(), Access::Read, options, None)?;
     let recovered = recover(&db)?;
     check_staged(&state, &recovered)?;
-    let mut damage = missing_writes(folder, &db, &recovered, &(marks, databases));
+    let mut damage = missing_writes(dir, &db, &recovered, &(marks, databases));
     if state.table_bytes() <= VERIFIED_STATE_BYTES {
         match state.verify() {
             Err(error @ StorageError::Damaged { .. }) => damage.push(error),
             verified => drop(verified?),
         }
     }
-    damage.extend(mismatches(folder, &state, &recovered, options));
+    damage.extend(mismatches(dir, &state, &recovered, options));
     if damage.is_empty() {
         damage.extend(
-            verify(&db, &recovered, Extent::Log)?
+            verify(&db, &recovered, Extent::Unpurged)?
                 .lost
                 .into_iter()
                 .map(|lost| lost.error),
@@ -62,27 +59,23 @@ pub fn inspect(
     Ok((recovered, damage.into_iter().next()))
 }
 
-pub fn read_watermark(folder: &Folder) -> Result<(Marks, Databases), StorageError> {
-    let (watermark, marks) = Watermark::open(&folder.watermark(), false)?;
+pub fn read_watermark(dir: &DataDir) -> Result<(Marks, DatabaseMarks), StorageError> {
+    let (watermark, marks) = Watermark::open(&dir.watermark(), false)?;
     Ok((marks, *watermark.databases()))
 }
 
-pub fn check_manifests(folder: &Folder, databases: &Databases) -> Result<(), StorageError> {
+pub fn check_manifests(dir: &DataDir, databases: &DatabaseMarks) -> Result<(), StorageError> {
     databases
         .manifests
         .iter()
-        .zip(folder.databases())
+        .zip(dir.databases())
         .try_for_each(|(mark, path)| mark.check(&path))
 }
 
 /// Verifies the staged snapshot chunks that interrupted installations need. Their keys start with the group ID.
 pub fn check_staged(state: &RocksState, recovered: &Recovered) -> Result<(), StorageError> {
-    for (group, found) in &recovered.groups {
-        if found
-            .notes
-            .iter()
-            .any(|(note, _)| *note == Note::Installing as u8)
-        {
+    for (group, log) in &recovered.groups {
+        if log.notes.iter().any(|(note, _)| *note == Note::Installing as u8) {
             state
                 .staging
                 .verify(&group.0.to_be_bytes()..&(group.0 + 1).to_be_bytes())?;
@@ -93,50 +86,49 @@ pub fn check_staged(state: &RocksState, recovered: &Recovered) -> Result<(), Sto
 
 /// Reports durable writes that the log no longer has.
 pub fn missing_writes(
-    folder: &Folder,
+    dir: &DataDir,
     db: &LogDb,
     recovered: &Recovered,
-    (marks, databases): &(Marks, Databases),
+    (marks, databases): &(Marks, DatabaseMarks),
 ) -> Vec<StorageError> {
     let lost = databases
         .sequence
         .saturating_sub(db.raw().latest_sequence_number());
-    let notes = || {
+    let lost_notes = || {
         (lost > 0).then(|| {
             damaged(
-                &folder.log(),
+                &dir.log(),
                 format!("the last {lost} synced writes are missing, which may include a Raft vote"),
             )
         })
     };
-    shorter(recovered, marks)
-        .or_else(notes)
+    find_truncated(recovered, marks)
+        .or_else(lost_notes)
         .into_iter()
-        .chain(holes(recovered, folder))
+        .chain(find_gap(recovered, dir))
         .collect()
 }
 
 /// Reports groups whose rows and log are inconsistent.
 pub fn mismatches(
-    folder: &Folder,
+    dir: &DataDir,
     state: &RocksState,
     recovered: &Recovered,
     options: &Options,
 ) -> Vec<StorageError> {
     // Skip groups with an interrupted installation or removal, which is completed when they are opened.
-    let is_settled = |found: &Found| {
-        found
-            .notes
+    let is_checkable = |log: &RecoveredGroup| {
+        log.notes
             .iter()
-            .all(|(note, _)| ![Note::Installing as u8, Note::Leaving as u8].contains(note))
+            .all(|(note, _)| ![Note::Installing as u8, Note::Removing as u8].contains(note))
     };
-    let mismatch = |(group, found): (&GroupId, &Found)| {
+    let mismatch = |(group, log): (&GroupId, &RecoveredGroup)| {
         let bounds = Bounds {
-            first: found.first,
-            next: found.next(),
+            first: log.first,
+            next: log.next(),
         };
         Some(match (options.check_group)(state, *group, bounds).err()? {
-            Mismatch::State(what) => damaged(&folder.state(), what),
+            Mismatch::State(detail) => damaged(&dir.state(), detail),
             Mismatch::Log { next } => StorageError::Truncated {
                 group: group.0,
                 last: bounds.next.saturating_sub(1),
@@ -147,14 +139,14 @@ pub fn mismatches(
     recovered
         .groups
         .iter()
-        .filter(|(_, found)| is_settled(found))
+        .filter(|(_, log)| is_checkable(log))
         .filter_map(mismatch)
         .collect()
 }
 
 /// Reports the first group whose log ends before its watermark.
-fn shorter(recovered: &Recovered, marks: &Marks) -> Option<StorageError> {
-    let next = |group: &GroupId| recovered.groups.get(group).map_or(0, Found::next);
+fn find_truncated(recovered: &Recovered, marks: &Marks) -> Option<StorageError> {
+    let next = |group: &GroupId| recovered.groups.get(group).map_or(0, RecoveredGroup::next);
     let mut short = marks.iter().filter(|(group, mark)| next(group) < **mark);
     short.next().map(|(group, mark)| StorageError::Truncated {
         group: group.0,
@@ -164,19 +156,19 @@ fn shorter(recovered: &Recovered, marks: &Marks) -> Option<StorageError> {
 }
 
 /// Reports the first group whose log has a gap.
-fn holes(recovered: &Recovered, folder: &Folder) -> Option<StorageError> {
-    recovered.groups.iter().find_map(|(group, found)| {
-        let gap = found.runs.gaps(found.first..found.next()).into_iter().next()?;
-        let what = format!(
+fn find_gap(recovered: &Recovered, dir: &DataDir) -> Option<StorageError> {
+    recovered.groups.iter().find_map(|(group, log)| {
+        let gap = log.runs.gaps(log.first..log.next()).into_iter().next()?;
+        let detail = format!(
             "entries {} to {} of group {} are missing",
             gap.start,
             gap.end - 1,
             group.0
         );
         Some(StorageError::Damaged {
-            file: folder.log(),
+            file: dir.log(),
             offset: 0,
-            what,
+            detail,
         })
     })
 }

@@ -6,11 +6,10 @@
 //! bytes.
 
 mod cache;
-mod directory;
+mod data_dir;
 pub mod doctor;
 pub mod env;
 mod files;
-mod folder;
 mod frame;
 mod group;
 mod inspect;
@@ -19,6 +18,7 @@ pub mod metrics;
 mod options;
 mod pins;
 mod rocks;
+mod segment_index;
 pub mod sim;
 mod space;
 mod staging;
@@ -26,12 +26,13 @@ pub mod state;
 mod store;
 mod watermark;
 
-pub use env::{Clock, Disk, Env, Free};
+pub use data_dir::{has_store, is_unreadable};
+pub use env::{Clock, Disk, DiskFree, Env};
 pub use files::open_files;
-pub use folder::{has_store, is_unreadable};
 pub use inspect::{CheckGroup, Mismatch};
 pub use log::{
-    Bounds, Cleaned, Done, Entry, GroupId, Kept, LiveEntries, Liveness, LogStore, Note, Room, StorageError,
+    Bounds, CleanStats, Completion, Durability, Entry, FreeSpace, GroupId, LiveEntries, Liveness, LogStore,
+    Note, StorageError,
 };
 pub use options::Options;
 pub use pins::{Pin, Pins};

@@ -14,7 +14,7 @@ pub struct GroupId(pub u32);
 
 /// The point at which a group's appends complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kept {
+pub enum Durability {
     /// Appends complete after the fsync.
     Synced,
     /// Appends complete once queued, and are synced with the next batch. A crash may lose the end of the log.
@@ -41,7 +41,7 @@ pub enum Note {
     /// A snapshot is being installed. While this is set, the log and rows may be a mix of old and new.
     Installing = 4,
     /// The replica is being removed. While this is set, any remaining data is invalid.
-    Leaving = 5,
+    Removing = 5,
     /// The store was opened with `accept_loss`, so live entries may be missing.
     Lossy = 6,
     /// The last entry of a log that was discarded to make room for a snapshot.
@@ -59,14 +59,14 @@ pub struct Bounds {
 
 /// Free disk space, as last measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct FreeSpace {
     /// Bytes that can be written before the store counts as full.
     pub free_bytes: u64,
     /// Bytes that can be written without using the reserve for deletions and cleaning.
     pub spare_bytes: u64,
 }
 
-impl Room {
+impl FreeSpace {
     /// Whether a fast writer could fill the disk within a few seconds.
     pub fn is_low(self) -> bool {
         self.free_bytes < 2 << 30
@@ -83,35 +83,35 @@ pub struct LiveEntries {
 }
 
 /// A callback that runs once, on any thread, when an operation is durable or has failed.
-pub type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
+pub type Completion = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
 /// A disk error, or a problem with the stored data.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
     /// Stored data is corrupt. It is never returned to readers.
-    #[error("{file} is damaged at offset {offset}: {what}", file = .file.display())]
+    #[error("{file} is damaged at offset {offset}: {detail}", file = .file.display())]
     Damaged {
         file: PathBuf,
         offset: u64,
-        what: String,
+        detail: String,
     },
     /// The log ends before its durable position: the disk lost synced writes, or a file was truncated.
     #[error("the log of group {group} ends at {last}, but was durable up to {watermark}")]
     Truncated { group: u32, last: u64, watermark: u64 },
     /// Free space is below the minimum. New writes are refused until space is freed.
-    #[error("the disk is full{}", shortfall(*.free_bytes, *.mark_bytes))]
-    Full { free_bytes: u64, mark_bytes: u64 },
+    #[error("the disk is full{}", shortfall(*.free_bytes, *.min_free_bytes))]
+    Full { free_bytes: u64, min_free_bytes: u64 },
     /// The store was opened read-only because it is damaged.
     #[error("the store is read-only: {0}")]
     ReadOnly(String),
     /// The process or system has run out of file descriptors. This is transient.
     #[error("open file limit reached: {0}")]
-    NoFiles(String),
-    #[error("the data directory {folder} is in use by another process", folder = .0.display())]
+    TooManyOpenFiles(String),
+    #[error("the data directory {} is in use by another process", .0.display())]
     Locked(PathBuf),
     /// A cache-only read would need the disk ([`LogStore::get_cached`], [`crate::StateStore::get_cached`]).
     #[error("data is not cached and must be read from disk")]
-    OnDisk,
+    NotCached,
     /// The entry never existed, or was purged and cleaned away.
     #[error("entry {index} of group {group} not found")]
     Missing { group: u32, index: u64 },
@@ -121,11 +121,13 @@ pub enum StorageError {
 
 /// Formats the free and required space. A minimum of 1 means that they are unknown: the error came from RocksDB, or concerns a
 /// peer's disk.
-fn shortfall(free_bytes: u64, mark_bytes: u64) -> String {
-    match mark_bytes {
+fn shortfall(free_bytes: u64, min_free_bytes: u64) -> String {
+    match min_free_bytes {
         1 => String::new(),
         _ => {
-            format!(": {free_bytes} bytes free, {mark_bytes} (`streams.min_free`) plus the ballast required")
+            format!(
+                ": {free_bytes} bytes free, {min_free_bytes} (`streams.min_free`) plus the ballast required"
+            )
         }
     }
 }
@@ -144,7 +146,7 @@ fn shortfall(free_bytes: u64, mark_bytes: u64) -> String {
 ///   not before deleting any.
 pub trait LogStore: Send + Sync + 'static {
     /// Sets a group's durability. Call it once per group, before any other operation on it.
-    fn open_group(&self, group: GroupId, kept: Kept) -> Result<(), StorageError>;
+    fn open_group(&self, group: GroupId, durability: Durability) -> Result<(), StorageError>;
 
     /// Returns the reason not to append new data: the disk is full ([`StorageError::Full`]) or the store is read-only. This is
     /// cheap; call it before proposing an entry that grows the store. A proposed entry is appended even on a full disk, because
@@ -152,26 +154,26 @@ pub trait LogStore: Send + Sync + 'static {
     fn is_full(&self) -> Option<StorageError>;
 
     /// Returns the last measured free space, which is cheap. It is unlimited for a store without a disk.
-    fn room(&self) -> Room {
-        Room {
+    fn free_space(&self) -> FreeSpace {
+        FreeSpace {
             free_bytes: u64::MAX,
             spare_bytes: u64::MAX,
         }
     }
 
     /// Appends entries with consecutive indexes, starting at `bounds().next`. Never blocks on the disk.
-    fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done);
+    fn append(&self, group: GroupId, entries: Vec<Entry>, done: Completion);
 
     /// Removes the entries from `from` on. Durable when `done` is called.
-    fn truncate(&self, group: GroupId, from: u64, done: Done);
+    fn truncate(&self, group: GroupId, from: u64, done: Completion);
 
     /// Removes the entries below `first` from the log, and sets `note` as [`Note::Purged`]. They stay readable through
     /// [`get`](LogStore::get) while any part of them is live ([`Liveness`]). If `first` is beyond the end, the log continues
     /// there.
-    fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Done);
+    fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Completion);
 
     /// Sets a note. Durable when `done` is called.
-    fn set_note(&self, group: GroupId, note: Note, value: Bytes, done: Done);
+    fn set_note(&self, group: GroupId, note: Note, value: Bytes, done: Completion);
 
     /// Sets a note together with the next write, without an fsync of its own. A crash may lose it.
     fn set_note_with_next(&self, group: GroupId, note: Note, value: Bytes) {
@@ -179,7 +181,7 @@ pub trait LogStore: Send + Sync + 'static {
     }
 
     /// Removes a note. Durable when `done` is called.
-    fn remove_note(&self, group: GroupId, note: Note, done: Done) {
+    fn remove_note(&self, group: GroupId, note: Note, done: Completion) {
         let _ = (group, note);
         done(Err(unsupported()));
     }
@@ -192,7 +194,7 @@ pub trait LogStore: Send + Sync + 'static {
     fn durable(&self, group: GroupId) -> u64;
 
     /// Calls `done` once all earlier operations of the group are on disk, even for an async group.
-    fn sync(&self, group: GroupId, done: Done);
+    fn sync(&self, group: GroupId, done: Completion);
 
     /// Reads consecutive entries from `range.start`, up to about `max_bytes`. Returns at least one unless the range is empty.
     fn read(&self, group: GroupId, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, StorageError>;
@@ -203,14 +205,14 @@ pub trait LogStore: Send + Sync + 'static {
 
     /// Like [`get`](LogStore::get), but fails with [`StorageError::NotCached`] instead of reading the disk. Recently read
     /// entries are usually cached. The default suits stores that are entirely in memory.
-    fn get_held(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
+    fn get_cached(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
         self.get(group, index)
     }
 
     /// Drops a group's whole log, including readable purged entries, and restarts it empty at index `next`. `note` becomes its
     /// [`Note::Purged`], and other notes are kept. The old entries are unreadable from the call on. The reset is atomic, and
     /// durable when `done` is called.
-    fn reset(&self, group: GroupId, next: u64, note: Bytes, done: Done) {
+    fn reset(&self, group: GroupId, next: u64, note: Bytes, done: Completion) {
         let _ = (group, next, note);
         done(Err(unsupported()));
     }
@@ -222,7 +224,7 @@ pub trait LogStore: Send + Sync + 'static {
     /// They are readable and durable when `done` is called, even in an async group. An earlier crash keeps some of them, each
     /// complete. Each call is one write, and about 1 MiB is a good size. The caller must hold a [`pin`](LogStore::pin), taken
     /// after the reset, until the group's [`Liveness`] knows the entries. Otherwise the cleaner considers them dead.
-    fn restore(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
+    fn restore(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
         let _ = (group, entries);
         done(Err(unsupported()));
     }
@@ -233,7 +235,7 @@ pub trait LogStore: Send + Sync + 'static {
     /// are discarded, even after it is dropped. Blocks until the writer responds.
     fn pin(&self, group: GroupId) -> Result<Pin, StorageError> {
         let _ = group;
-        Ok(Pins::default().take(0))
+        Ok(Pins::default().acquire(0))
     }
 
     /// Reads the remaining entries of a range, purged or not, up to about `max_bytes`. Returns at least one if there is any, and
@@ -278,7 +280,7 @@ pub trait LogStore: Send + Sync + 'static {
     fn clean(
         &self,
         checkpoint: &mut dyn FnMut() -> Result<(), StorageError>,
-    ) -> Result<Cleaned, StorageError>;
+    ) -> Result<CleanStats, StorageError>;
 }
 
 fn unsupported() -> StorageError {
@@ -287,7 +289,7 @@ fn unsupported() -> StorageError {
 
 /// Statistics of one cleaning pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Cleaned {
+pub struct CleanStats {
     pub segments_freed: u64,
     pub bytes_freed: u64,
     pub bytes_copied: u64,

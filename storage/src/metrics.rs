@@ -27,9 +27,9 @@ impl Histogram {
         self.sum.fetch_add(value, Ordering::Relaxed);
     }
 
-    pub fn read(&self) -> Counts {
+    pub fn read(&self) -> HistogramSnapshot {
         let buckets = std::array::from_fn(|k| self.buckets[k].load(Ordering::Relaxed));
-        Counts {
+        HistogramSnapshot {
             buckets,
             sum: self.sum.load(Ordering::Relaxed),
         }
@@ -38,13 +38,13 @@ impl Histogram {
 
 /// A snapshot of a [`Histogram`].
 #[derive(Clone, Copy, Debug)]
-pub struct Counts {
+pub struct HistogramSnapshot {
     /// `buckets[k]` counts values from `2^(k-1)` up to, but excluding, `2^k`. The last bucket is unbounded.
     pub buckets: [u64; BUCKETS],
     pub sum: u64,
 }
 
-impl Counts {
+impl HistogramSnapshot {
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
@@ -84,12 +84,12 @@ pub struct Metrics {
 #[derive(Clone, Copy, Debug)]
 pub struct Snapshot {
     /// Duration of each write and its fsync.
-    pub sync_ns: Counts,
-    pub batch_bytes: Counts,
-    pub batch_ops: Counts,
+    pub sync_ns: HistogramSnapshot,
+    pub batch_bytes: HistogramSnapshot,
+    pub batch_ops: HistogramSnapshot,
     /// Entry bytes appended to all on-disk groups.
     pub appended_bytes: u64,
-    pub written: Written,
+    pub written: WrittenBytes,
     pub tail_bytes: u64,
     pub tail_hits: u64,
     pub cache_hits: u64,
@@ -103,7 +103,7 @@ pub struct Snapshot {
 
 /// Bytes written to disk, by cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct WrittenBytes {
     pub wal: u64,
     pub flush: u64,
     pub compaction: u64,
@@ -114,7 +114,7 @@ pub struct Written {
     pub state_compaction: u64,
 }
 
-impl Written {
+impl WrittenBytes {
     pub fn total(&self) -> u64 {
         self.wal + self.flush + self.compaction + self.watermark + self.state_flush + self.state_compaction
     }

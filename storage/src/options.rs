@@ -28,11 +28,11 @@ pub struct Options {
     /// Size of the state's memtable. After a crash, unflushed rows are rebuilt by replaying the log.
     pub state_buffer_bytes: usize,
     /// Fraction of dead bytes, from 0 to 1, at which a segment's live data is copied forward.
-    pub garbage: f64,
+    pub garbage_ratio: f64,
     /// Maximum bytes copied per cleaning pass.
-    pub clean_bytes: u64,
+    pub max_copy_bytes: u64,
     /// Free space below which the store counts as full. 0 disables the check.
-    pub mark_bytes: u64,
+    pub min_free_bytes: u64,
     /// Size of the reserved file that is released when the disk fills. Accepted writes still need space: closing a segment
     /// writes it a second time, and rows are flushed.
     pub ballast_bytes: u64,
@@ -45,53 +45,53 @@ pub struct Options {
 
 /// A segment is at most the volume's size divided by this. The minimum free space is one segment. The ballast, recycled WAL
 /// files and cleaner copies take a few more.
-const SEGMENTS_A_VOLUME: u64 = 128;
+const SEGMENTS_PER_VOLUME: u64 = 128;
 
 /// Smaller segments would cost more in file overhead than they save.
 const MIN_SEGMENT_BYTES: u64 = 512 << 10;
 
 /// Segment count at which segments reach their maximum size. Each is a file, and RocksDB iterates over all files whenever it
 /// adds one.
-const LONG_SEGMENTS: u64 = 4_096;
+const LONG_LOG_SEGMENTS: u64 = 4_096;
 
 /// The ballast is the volume's size divided by this. It must also absorb what a leader sends before it learns that this node is
 /// full.
-const BALLASTS_A_VOLUME: u64 = 16;
+const BALLAST_DIVISOR: u64 = 16;
 
 /// A message may be larger than a segment, and is written twice.
 const MIN_BALLAST_BYTES: u64 = 4 << 20;
 
 impl Options {
     /// Returns the defaults, scaled to the size of the volume that holds `dir`.
-    pub fn on(folder: &Path) -> Options {
+    pub fn for_dir(dir: &Path) -> Options {
         let options = Options::default();
-        match options.env.disk.size_bytes(folder) {
-            Ok(bytes) => options.of_volume(bytes),
+        match options.env.disk.size_bytes(dir) {
+            Ok(bytes) => options.scaled_to_volume(bytes),
             Err(error) => {
-                tracing::warn!("cannot determine the disk size of {}: {error}", folder.display());
+                tracing::warn!("cannot determine the disk size of {}: {error}", dir.display());
                 options
             }
         }
     }
 
     /// Returns the size at which to close the active segment, given the number of closed ones.
-    pub(crate) fn closes_at_bytes(&self, segments: u64) -> u64 {
-        let grown = (self.segment_bytes / LONG_SEGMENTS).saturating_mul(segments);
+    pub(crate) fn segment_limit(&self, segments: u64) -> u64 {
+        let grown = (self.segment_bytes / LONG_LOG_SEGMENTS).saturating_mul(segments);
         grown.max(self.small_segment_bytes).min(self.segment_bytes)
     }
 
-    fn of_volume(self, bytes: u64) -> Options {
-        let most = self.segment_bytes;
-        let segment_bytes = (bytes / SEGMENTS_A_VOLUME).clamp(MIN_SEGMENT_BYTES.min(most), most);
-        let part = |bytes: usize| (bytes as u64 * segment_bytes / most) as usize;
-        let state_buffer_bytes = part(self.state_buffer_bytes).max(MIN_SEGMENT_BYTES as usize);
+    fn scaled_to_volume(self, bytes: u64) -> Options {
+        let max = self.segment_bytes;
+        let segment_bytes = (bytes / SEGMENTS_PER_VOLUME).clamp(MIN_SEGMENT_BYTES.min(max), max);
+        let scale = |bytes: usize| (bytes as u64 * segment_bytes / max) as usize;
+        let state_buffer_bytes = scale(self.state_buffer_bytes).max(MIN_SEGMENT_BYTES as usize);
         Options {
             segment_bytes,
-            batch_bytes: part(self.batch_bytes).max(self.frame_bytes),
+            batch_bytes: scale(self.batch_bytes).max(self.frame_bytes),
             state_buffer_bytes,
-            clean_bytes: part(self.clean_bytes as usize) as u64,
-            mark_bytes: segment_bytes,
-            ballast_bytes: (bytes / BALLASTS_A_VOLUME).clamp(MIN_BALLAST_BYTES, self.ballast_bytes),
+            max_copy_bytes: scale(self.max_copy_bytes as usize) as u64,
+            min_free_bytes: segment_bytes,
+            ballast_bytes: (bytes / BALLAST_DIVISOR).clamp(MIN_BALLAST_BYTES, self.ballast_bytes),
             ..self
         }
     }
@@ -109,9 +109,9 @@ impl Default for Options {
             state_cache_bytes: 64 << 20,
             background_jobs: 2,
             state_buffer_bytes: 16 << 20,
-            garbage: 0.5,
-            clean_bytes: 256 << 20,
-            mark_bytes: 64 << 20,
+            garbage_ratio: 0.5,
+            max_copy_bytes: 256 << 20,
+            min_free_bytes: 64 << 20,
             ballast_bytes: 144 << 20,
             accept_loss: false,
             check_group: |_, _, _| Ok(()),
@@ -126,25 +126,25 @@ mod tests {
 
     #[test]
     fn segments_grow_with_the_log_as_far_as_its_volume_allows() {
-        let mib = |options: &Options, segments| options.closes_at_bytes(segments) >> 20;
-        let (large, small) = (Options::default(), Options::default().of_volume(1 << 30));
+        let mib = |options: &Options, segments| options.segment_limit(segments) >> 20;
+        let (large, small) = (Options::default(), Options::default().scaled_to_volume(1 << 30));
         for (segments, of_large) in [(0, 16), (1_024, 16), (2_048, 32), (4_096, 64), (u64::MAX, 64)] {
             assert_eq!((mib(&large, segments), mib(&small, segments)), (of_large, 8));
         }
     }
 
     #[test]
-    fn what_a_store_keeps_for_itself_is_a_small_part_of_any_volume() {
+    fn reserved_space_is_a_small_part_of_any_volume() {
         for mib in [64, 100, 200, 1_000, 10_000, 1_000_000] {
             let volume = mib << 20;
-            let options = Options::default().of_volume(volume);
-            let kept = options.mark_bytes + options.ballast_bytes;
-            assert!(kept <= volume / 12, "of {mib} MiB {kept} bytes");
+            let options = Options::default().scaled_to_volume(volume);
+            let reserved = options.min_free_bytes + options.ballast_bytes;
+            assert!(reserved <= volume / 12, "of {mib} MiB {reserved} bytes");
             assert!(options.ballast_bytes > 2 * options.segment_bytes);
         }
-        let (large, default) = (Options::default().of_volume(1 << 40), Options::default());
+        let (large, default) = (Options::default().scaled_to_volume(1 << 40), Options::default());
         assert_eq!(large.segment_bytes, default.segment_bytes);
-        assert_eq!(large.mark_bytes, default.mark_bytes);
+        assert_eq!(large.min_free_bytes, default.min_free_bytes);
         assert_eq!(large.ballast_bytes, default.ballast_bytes);
         assert_eq!(large.batch_bytes, default.batch_bytes);
     }

@@ -11,9 +11,9 @@ pub struct Pins(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    taken: u64,
+    last_number: u64,
     /// The exclusive end index of each active pin, by pin number.
-    held: BTreeMap<u64, u64>,
+    active: BTreeMap<u64, u64>,
 }
 
 /// Protects a group's existing entries from cleaning until dropped. See [`crate::LogStore::pin`].
@@ -26,11 +26,11 @@ pub struct Pin {
 
 impl Pins {
     /// Pins the entries below `end`.
-    pub fn take(&self, end: u64) -> Pin {
+    pub fn acquire(&self, end: u64) -> Pin {
         let mut inner = self.lock();
-        inner.taken += 1;
-        let number = inner.taken;
-        inner.held.insert(number, end);
+        inner.last_number += 1;
+        let number = inner.last_number;
+        inner.active.insert(number, end);
         Pin {
             pins: self.clone(),
             number,
@@ -39,12 +39,12 @@ impl Pins {
 
     /// The index below which all entries are pinned, or 0 without pins.
     pub fn end(&self) -> u64 {
-        self.lock().held.values().copied().max().unwrap_or(0)
+        self.lock().active.values().copied().max().unwrap_or(0)
     }
 
     /// The number of the newest pin, even if it has been dropped.
     pub(crate) fn newest(&self) -> u64 {
-        self.lock().taken
+        self.lock().last_number
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -54,6 +54,6 @@ impl Pins {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        self.pins.lock().held.remove(&self.number);
+        self.pins.lock().active.remove(&self.number);
     }
 }

@@ -14,60 +14,60 @@ use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-use crate::env::{Disk, Free};
-use crate::log::{Room, StorageError};
+use crate::env::{Disk, DiskFree};
+use crate::log::{FreeSpace, StorageError};
 
 /// Minimum free inodes. Flushing and reopening the store create files.
 const MIN_FILES: u64 = 48;
 
 /// A snapshot's header and end marker are smaller than this, and may take more of the reserve.
-const SMALL_PIECE_BYTES: u64 = 64 << 10;
+const SMALL_CHUNK_BYTES: u64 = 64 << 10;
 
 /// Monitors the free space of a data directory.
-pub struct Space {
-    folder: PathBuf,
+pub struct SpaceMonitor {
+    dir: PathBuf,
     ballast: PathBuf,
     disk: Arc<dyn Disk>,
-    mark_bytes: u64,
+    min_free_bytes: u64,
     ballast_bytes: u64,
     free_bytes: AtomicU64,
     is_full: AtomicBool,
-    is_ballast_there: AtomicBool,
-    looking: Mutex<()>,
+    has_ballast: AtomicBool,
+    check_lock: Mutex<()>,
     /// The number of writes blocked on the disk.
-    waiting: AtomicUsize,
+    blocked_writes: AtomicUsize,
     /// The store is closing, so blocked writes fail instead of waiting.
-    is_given_up: AtomicBool,
+    is_closing: AtomicBool,
     /// The reason that the store must be reopened, if any.
-    held: OnceLock<String>,
+    reopen_reason: OnceLock<String>,
 }
 
-impl Space {
-    pub fn new(folder: &Path, disk: Arc<dyn Disk>, mark_bytes: u64, ballast_bytes: u64) -> Space {
-        let ballast = folder.join("ballast");
+impl SpaceMonitor {
+    pub fn new(dir: &Path, disk: Arc<dyn Disk>, min_free_bytes: u64, ballast_bytes: u64) -> SpaceMonitor {
+        let ballast = dir.join("ballast");
         let size = fs::metadata(&ballast).map_or(0, |meta| meta.len());
-        Space {
-            folder: folder.into(),
+        SpaceMonitor {
+            dir: dir.into(),
             ballast,
             disk,
-            mark_bytes,
+            min_free_bytes,
             ballast_bytes,
             free_bytes: AtomicU64::new(u64::MAX),
             is_full: AtomicBool::new(false),
-            is_ballast_there: AtomicBool::new(size > 0),
-            looking: Mutex::default(),
-            waiting: AtomicUsize::new(0),
-            is_given_up: AtomicBool::new(false),
-            held: OnceLock::new(),
+            has_ballast: AtomicBool::new(size > 0),
+            check_lock: Mutex::default(),
+            blocked_writes: AtomicUsize::new(0),
+            is_closing: AtomicBool::new(false),
+            reopen_reason: OnceLock::new(),
         }
     }
 
     /// Returns an error if new writes should be refused.
     pub fn is_full(&self) -> Option<StorageError> {
-        let is_full = self.is_full.load(Ordering::Relaxed) || self.waiting.load(Ordering::Relaxed) > 0;
+        let is_full = self.is_full.load(Ordering::Relaxed) || self.blocked_writes.load(Ordering::Relaxed) > 0;
         is_full.then(|| StorageError::Full {
             free_bytes: self.free_bytes.load(Ordering::Relaxed),
-            mark_bytes: self.mark_bytes,
+            min_free_bytes: self.min_free_bytes,
         })
     }
 
@@ -75,14 +75,14 @@ impl Space {
         self.free_bytes.load(Ordering::Relaxed)
     }
 
-    pub fn room(&self) -> Room {
+    pub fn free_space(&self) -> FreeSpace {
         let free = self.free_bytes();
         match self.is_full() {
-            None => Room {
-                free_bytes: free.saturating_sub(self.mark_bytes),
+            None => FreeSpace {
+                free_bytes: free.saturating_sub(self.min_free_bytes),
                 spare_bytes: free,
             },
-            Some(_) => Room {
+            Some(_) => FreeSpace {
                 free_bytes: 0,
                 spare_bytes: free.saturating_sub(self.ballast_bytes),
             },
@@ -91,74 +91,74 @@ impl Space {
 
     /// Checks that a snapshot chunk fits. It may use half of the reserve, because a snapshot can be what frees space.
     pub fn admit_staged(&self, bytes: u64) -> Result<(), StorageError> {
-        self.look();
-        let reserve = self.ballast_bytes / if bytes < SMALL_PIECE_BYTES { 8 } else { 2 };
+        self.check();
+        let reserve = self.ballast_bytes / if bytes < SMALL_CHUNK_BYTES { 8 } else { 2 };
         let fits = self.free_bytes() >= bytes + reserve;
         self.is_full().filter(|_| !fits).map_or(Ok(()), Err)
     }
 
     /// Bytes that may be written before the next free space check.
-    pub fn until_next_look(&self) -> u64 {
-        self.room().free_bytes / 4
+    pub fn bytes_until_next_check(&self) -> u64 {
+        self.free_space().free_bytes / 4
     }
 
     /// Releases the ballast if it has the wrong size or space is low, because opening the store may need the space.
-    pub fn make_room(&self) {
+    pub fn prepare_open(&self) {
         // A ballast of a different size was created for a different volume.
         let size = fs::metadata(&self.ballast).map_or(0, |meta| meta.len());
         if size != self.ballast_bytes || self.free().is_some_and(|free| self.is_low(free)) {
-            self.give_ballast();
+            self.release_ballast();
         }
     }
 
     /// Measures free space, and releases or recreates the ballast. Called periodically and after large writes, since a fast
     /// writer can fill the disk between periodic checks.
-    pub fn look(&self) {
+    pub fn check(&self) {
         // A check that is already running suffices.
-        let Some(_looking) = self.looking.try_lock() else {
+        let Some(_guard) = self.check_lock.try_lock() else {
             return;
         };
         let Some(free) = self.free() else { return };
-        let had_ballast = self.is_ballast_there.load(Ordering::Relaxed);
+        let had_ballast = self.has_ballast.load(Ordering::Relaxed);
         if !had_ballast {
-            self.take_ballast(free);
+            self.restore_ballast(free);
         } else if self.is_low(free) {
             // Writes that were already accepted still need space.
-            self.give_ballast();
+            self.release_ballast();
         }
-        let has_ballast = self.is_ballast_there.load(Ordering::Relaxed);
-        let now = if has_ballast == had_ballast {
+        let has_ballast = self.has_ballast.load(Ordering::Relaxed);
+        let current = if has_ballast == had_ballast {
             free
         } else {
             self.free().unwrap_or(free)
         };
-        self.free_bytes.store(now.bytes, Ordering::Relaxed);
+        self.free_bytes.store(current.bytes, Ordering::Relaxed);
         self.set_full(!has_ballast, free);
     }
 
-    fn free(&self) -> Option<Free> {
-        let free = self.disk.free(&self.folder);
+    fn free(&self) -> Option<DiskFree> {
+        let free = self.disk.free(&self.dir);
         free.inspect_err(|error| {
             tracing::warn!(
                 "cannot determine the free space of {}: {error}",
-                self.folder.display()
+                self.dir.display()
             );
         })
         .ok()
     }
 
-    fn is_low(&self, free: Free) -> bool {
-        free.bytes < self.mark_bytes || free.files < MIN_FILES
+    fn is_low(&self, free: DiskFree) -> bool {
+        free.bytes < self.min_free_bytes || free.files < MIN_FILES
     }
 
-    fn set_full(&self, is_full: bool, free: Free) {
-        let is_full = is_full && self.mark_bytes > 0;
+    fn set_full(&self, is_full: bool, free: DiskFree) {
+        let is_full = is_full && self.min_free_bytes > 0;
         if self.is_full.swap(is_full, Ordering::Relaxed) == is_full {
             return;
         }
-        let Free { bytes, files } = free;
+        let DiskFree { bytes, files } = free;
         if is_full {
-            let wanted = self.mark_bytes;
+            let wanted = self.min_free_bytes;
             tracing::error!(
                 "the disk is full: {bytes} bytes and {files} inodes free, {wanted} bytes \
                  (`streams.min_free`) and {MIN_FILES} inodes required; rejecting new writes"
@@ -169,8 +169,8 @@ impl Space {
     }
 
     /// Truncates the ballast file, to free space for pending writes.
-    pub fn give_ballast(&self) {
-        if self.is_ballast_there.swap(false, Ordering::Relaxed)
+    pub fn release_ballast(&self) {
+        if self.has_ballast.swap(false, Ordering::Relaxed)
             && let Err(error) = File::create(&self.ballast)
         {
             tracing::warn!("cannot release the ballast file: {error}");
@@ -178,13 +178,16 @@ impl Space {
     }
 
     /// Recreates the ballast if that leaves somewhat more than the minimum free, which avoids flapping.
-    fn take_ballast(&self, free: Free) {
-        let wanted = self.mark_bytes + self.mark_bytes / 8 + self.ballast_bytes;
-        if free.bytes < wanted || free.files < 2 * MIN_FILES || self.waiting.load(Ordering::Relaxed) > 0 {
+    fn restore_ballast(&self, free: DiskFree) {
+        let wanted = self.min_free_bytes + self.min_free_bytes / 8 + self.ballast_bytes;
+        if free.bytes < wanted
+            || free.files < 2 * MIN_FILES
+            || self.blocked_writes.load(Ordering::Relaxed) > 0
+        {
             return;
         }
-        match take(&self.ballast, self.ballast_bytes) {
-            Ok(()) => self.is_ballast_there.store(true, Ordering::Relaxed),
+        match allocate(&self.ballast, self.ballast_bytes) {
+            Ok(()) => self.has_ballast.store(true, Ordering::Relaxed),
             Err(error) => {
                 tracing::debug!("cannot create the ballast file: {error}");
                 // Release any partial allocation. Nothing more can be done if that fails.
@@ -194,60 +197,60 @@ impl Space {
     }
 
     /// Probes whether the disk can take the files and bytes that opening a store may write.
-    pub fn has_room_to_open(&self) -> bool {
-        let folder = self.folder.join("probe");
+    pub fn has_space_to_open(&self) -> bool {
+        let dir = self.dir.join("probe");
         let files = || -> io::Result<()> {
-            fs::create_dir_all(&folder)?;
-            let files = (0..MIN_FILES).map(|number| File::create(folder.join(number.to_string())));
+            fs::create_dir_all(&dir)?;
+            let files = (0..MIN_FILES).map(|number| File::create(dir.join(number.to_string())));
             // Keep them all open at once, to test the descriptor limit too.
             files.collect::<io::Result<Vec<_>>>()?;
-            take(&folder.join("0"), self.ballast_bytes / 4 * 3)
+            allocate(&dir.join("0"), self.ballast_bytes / 4 * 3)
         };
-        let has_room = files().is_ok();
-        fs::remove_dir_all(&folder).is_ok() && has_room
+        let has_space = files().is_ok();
+        fs::remove_dir_all(&dir).is_ok() && has_space
     }
 
     /// Checks that `count` more files can be created and held open.
-    pub fn are_files_left(&self, count: usize) -> io::Result<()> {
+    pub fn check_files_available(&self, count: usize) -> io::Result<()> {
         if self.free().is_some_and(|free| free.files < count as u64) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let opened = (0..count).map(|_| File::open(&self.folder));
+        let opened = (0..count).map(|_| File::open(&self.dir));
         opened.collect::<io::Result<Vec<_>>>().map(drop)
     }
 
     /// Records that the store must be reopened to continue. The caller has checked that there is space for that.
-    pub fn hold(&self, why: &str) {
-        if self.held.set(why.to_owned()).is_ok() {
-            tracing::warn!("the store must be reopened to recover from: {why}");
+    pub fn request_reopen(&self, reason: &str) {
+        if self.reopen_reason.set(reason.to_owned()).is_ok() {
+            tracing::warn!("the store must be reopened to recover from: {reason}");
         }
     }
 
-    pub fn held(&self) -> Option<&str> {
-        self.held.get().map(String::as_str)
+    pub fn reopen_reason(&self) -> Option<&str> {
+        self.reopen_reason.get().map(String::as_str)
     }
 
     /// Makes all current and future blocked writes fail.
-    pub fn give_up(&self) {
-        self.is_given_up.store(true, Ordering::Relaxed);
+    pub fn fail_blocked_writes(&self) {
+        self.is_closing.store(true, Ordering::Relaxed);
     }
 
-    pub fn is_given_up(&self) -> bool {
-        self.is_given_up.load(Ordering::Relaxed)
+    pub fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::Relaxed)
     }
 
     /// Registers a blocked write. New writes are refused while there is one.
-    pub fn begin_waiting(&self) {
-        self.waiting.fetch_add(1, Ordering::Relaxed);
+    pub fn begin_blocked_write(&self) {
+        self.blocked_writes.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub fn end_waiting(&self) {
-        self.waiting.fetch_sub(1, Ordering::Relaxed);
+    pub fn end_blocked_write(&self) {
+        self.blocked_writes.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Allocates a file of `bytes`, with `fallocate` if supported and otherwise by writing zeros.
-fn take(path: &Path, bytes: u64) -> io::Result<()> {
+fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = File::create(path)?;
     if bytes == 0 {
         return Ok(());
@@ -256,11 +259,11 @@ fn take(path: &Path, bytes: u64) -> io::Result<()> {
         Ok(()) => Ok(()),
         Err(Errno::OPNOTSUPP) => {
             let zeros = vec![0; 1 << 20];
-            let mut rest = bytes;
-            while rest > 0 {
-                let part = rest.min(zeros.len() as u64);
+            let mut remaining = bytes;
+            while remaining > 0 {
+                let part = remaining.min(zeros.len() as u64);
                 file.write_all(&zeros[..part as usize])?;
-                rest -= part;
+                remaining -= part;
             }
             Ok(())
         }
@@ -272,12 +275,12 @@ fn take(path: &Path, bytes: u64) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    struct Says(AtomicU64, AtomicU64);
+    struct FakeDisk(AtomicU64, AtomicU64);
 
-    impl Disk for Says {
-        fn free(&self, _: &Path) -> io::Result<Free> {
+    impl Disk for FakeDisk {
+        fn free(&self, _: &Path) -> io::Result<DiskFree> {
             let [bytes, files] = [&self.0, &self.1].map(|free| free.load(Ordering::Relaxed));
-            Ok(Free { bytes, files })
+            Ok(DiskFree { bytes, files })
         }
 
         fn size_bytes(&self, _: &Path) -> io::Result<u64> {
@@ -285,77 +288,77 @@ mod tests {
         }
     }
 
-    struct Full {
-        folder: tempfile::TempDir,
-        disk: Arc<Says>,
-        space: Space,
+    struct Fixture {
+        dir: tempfile::TempDir,
+        disk: Arc<FakeDisk>,
+        space: SpaceMonitor,
     }
 
-    impl Full {
-        fn new(mark_bytes: u64, ballast_bytes: u64) -> Full {
-            let folder = tempfile::tempdir().unwrap();
-            let disk = Arc::new(Says(AtomicU64::new(0), AtomicU64::new(u64::MAX)));
-            let space = Space::new(folder.path(), disk.clone(), mark_bytes, ballast_bytes);
-            Full { folder, disk, space }
+    impl Fixture {
+        fn new(min_free_bytes: u64, ballast_bytes: u64) -> Fixture {
+            let dir = tempfile::tempdir().unwrap();
+            let disk = Arc::new(FakeDisk(AtomicU64::new(0), AtomicU64::new(u64::MAX)));
+            let space = SpaceMonitor::new(dir.path(), disk.clone(), min_free_bytes, ballast_bytes);
+            Fixture { dir, disk, space }
         }
 
         /// Reports `free` bytes to the monitor, and returns whether the store counts as full.
-        fn is_at(&self, free: u64) -> bool {
+        fn is_full_at(&self, free: u64) -> bool {
             self.disk.0.store(free, Ordering::Relaxed);
-            self.space.look();
+            self.space.check();
             self.space.is_full().is_some()
         }
 
         fn ballast(&self) -> u64 {
-            fs::metadata(self.folder.path().join("ballast")).map_or(0, |meta| meta.len())
+            fs::metadata(self.dir.path().join("ballast")).map_or(0, |meta| meta.len())
         }
     }
 
     #[test]
-    fn the_mark_holds_until_there_is_some_more() {
-        let full = Full::new(8_000, 4_096);
-        assert!(!full.is_at(100_000));
-        assert_eq!(full.ballast(), 4_096);
-        assert!(!full.is_at(8_000));
-        assert!(full.is_at(7_999));
+    fn store_stays_full_until_the_ballast_fits_with_a_margin() {
+        let fixture = Fixture::new(8_000, 4_096);
+        assert!(!fixture.is_full_at(100_000));
+        assert_eq!(fixture.ballast(), 4_096);
+        assert!(!fixture.is_full_at(8_000));
+        assert!(fixture.is_full_at(7_999));
         // The released ballast does not count as space for new writes.
-        assert_eq!(full.ballast(), 0);
-        assert!(full.is_at(12_095));
-        assert!(full.is_at(13_095));
-        assert!(!full.is_at(13_096));
-        assert_eq!(full.ballast(), 4_096);
+        assert_eq!(fixture.ballast(), 0);
+        assert!(fixture.is_full_at(12_095));
+        assert!(fixture.is_full_at(13_095));
+        assert!(!fixture.is_full_at(13_096));
+        assert_eq!(fixture.ballast(), 4_096);
     }
 
     #[test]
-    fn a_disk_without_files_is_full() {
-        let full = Full::new(8_000, 4_096);
-        assert!(!full.is_at(100_000));
-        full.disk.1.store(MIN_FILES - 1, Ordering::Relaxed);
-        assert!(full.is_at(100_000));
-        full.disk.1.store(2 * MIN_FILES, Ordering::Relaxed);
-        assert!(!full.is_at(100_000));
+    fn disk_without_inodes_is_full() {
+        let fixture = Fixture::new(8_000, 4_096);
+        assert!(!fixture.is_full_at(100_000));
+        fixture.disk.1.store(MIN_FILES - 1, Ordering::Relaxed);
+        assert!(fixture.is_full_at(100_000));
+        fixture.disk.1.store(2 * MIN_FILES, Ordering::Relaxed);
+        assert!(!fixture.is_full_at(100_000));
     }
 
     #[test]
     fn a_ballast_of_another_size_is_replaced() {
-        let full = Full::new(8_000, 4_096);
-        assert!(!full.is_at(100_000));
-        let space = Space::new(full.folder.path(), full.disk.clone(), 100, 1_024);
-        space.make_room();
-        space.look();
-        assert_eq!(full.ballast(), 1_024);
+        let fixture = Fixture::new(8_000, 4_096);
+        assert!(!fixture.is_full_at(100_000));
+        let space = SpaceMonitor::new(fixture.dir.path(), fixture.disk.clone(), 100, 1_024);
+        space.prepare_open();
+        space.check();
+        assert_eq!(fixture.ballast(), 1_024);
     }
 
     #[test]
-    fn what_waits_keeps_others_from_coming() {
-        let full = Full::new(8_000, 4_096);
-        assert!(!full.is_at(100_000));
-        full.space.begin_waiting();
-        full.space.give_ballast();
-        assert!(full.is_at(100_000));
-        assert_eq!(full.ballast(), 0);
-        full.space.end_waiting();
-        assert!(!full.is_at(100_000));
-        assert!(full.space.has_room_to_open());
+    fn blocked_write_makes_the_store_full() {
+        let fixture = Fixture::new(8_000, 4_096);
+        assert!(!fixture.is_full_at(100_000));
+        fixture.space.begin_blocked_write();
+        fixture.space.release_ballast();
+        assert!(fixture.is_full_at(100_000));
+        assert_eq!(fixture.ballast(), 0);
+        fixture.space.end_blocked_write();
+        assert!(!fixture.is_full_at(100_000));
+        assert!(fixture.space.has_space_to_open());
     }
 }

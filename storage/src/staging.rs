@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::folder::{damaged, failed};
+use crate::data_dir::{damaged, io_error};
 use crate::log::StorageError;
 
 /// The directory `staging`. It is created when it is first needed.
@@ -34,7 +34,7 @@ impl Staging {
             file.sync_all()?;
             File::open(&self.0)?.sync_all()
         };
-        write().map_err(|error| failed(&path, &error))
+        write().map_err(|error| io_error(&path, &error))
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
@@ -42,11 +42,11 @@ impl Staging {
     }
 
     pub fn verify(&self, keys: Range<&[u8]>) -> Result<(), StorageError> {
-        self.each(keys, |path| Self::read(path).map(drop))
+        self.for_each_file(keys, |path| Self::read(path).map(drop))
     }
 
     fn read(path: PathBuf) -> Result<Option<Bytes>, StorageError> {
-        let Some(file) = optional(&path, fs::read(&path))?.map(Bytes::from) else {
+        let Some(file) = ignore_not_found(&path, fs::read(&path))?.map(Bytes::from) else {
             return Ok(None);
         };
         match file.split_last_chunk() {
@@ -59,21 +59,26 @@ impl Staging {
 
     pub fn remove(&self, key: &[u8]) -> Result<(), StorageError> {
         let path = self.path(key);
-        optional(&path, fs::remove_file(&path)).map(drop)
+        ignore_not_found(&path, fs::remove_file(&path)).map(drop)
     }
 
     pub fn remove_all(&self, keys: Range<&[u8]>) -> Result<(), StorageError> {
-        self.each(keys, |path| optional(&path, fs::remove_file(&path)).map(drop))
+        self.for_each_file(keys, |path| {
+            ignore_not_found(&path, fs::remove_file(&path)).map(drop)
+        })
     }
 
-    fn each(
+    fn for_each_file(
         &self,
         keys: Range<&[u8]>,
         visit: impl Fn(PathBuf) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let paths = self.path(keys.start)..self.path(keys.end);
-        for entry in optional(&self.0, fs::read_dir(&self.0))?.into_iter().flatten() {
-            let path = entry.map_err(|error| failed(&self.0, &error))?.path();
+        for entry in ignore_not_found(&self.0, fs::read_dir(&self.0))?
+            .into_iter()
+            .flatten()
+        {
+            let path = entry.map_err(|error| io_error(&self.0, &error))?.path();
             if paths.contains(&path) {
                 visit(path)?;
             }
@@ -82,10 +87,10 @@ impl Staging {
     }
 }
 
-fn optional<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, StorageError> {
+fn ignore_not_found<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, StorageError> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some).map_err(|error| failed(path, &error)),
+        result => result.map(Some).map_err(|error| io_error(path, &error)),
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::log::StorageError;
 
 /// Batch size of a [`Replacement`].
-const REPLACEMENT_BYTES: usize = 1 << 20;
+const REPLACEMENT_BATCH_BYTES: usize = 1 << 20;
 
 /// Writes that take effect atomically.
 #[derive(Clone, Debug, Default)]
@@ -73,11 +73,11 @@ pub trait StateStore: Send + Sync + 'static {
     fn rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_>;
     /// Like [`get`](StateStore::get), but fails with [`StorageError::NotCached`] instead of reading the disk. Recently read rows
     /// are usually cached. The default suits stores that are entirely in memory.
-    fn get_held(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+    fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.get(key)
     }
     /// Like [`rows`](StateStore::rows), but any move that needs the disk fails with [`StorageError::NotCached`].
-    fn held_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
+    fn cached_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
         self.rows(keys)
     }
     /// Returns a read-only snapshot of all rows. Their space is not reclaimed until it is dropped.
@@ -128,25 +128,25 @@ pub(crate) fn delete_existing(
 pub fn scan(
     state: &dyn StateStore,
     range: Range<Vec<u8>>,
-    piece_bytes: usize,
-    take: &mut dyn FnMut(Vec<(Bytes, Bytes)>) -> bool,
+    chunk_bytes: usize,
+    visit: &mut dyn FnMut(Vec<(Bytes, Bytes)>) -> bool,
 ) -> Result<(), StorageError> {
     let mut rows = state.rows(&range.start..&range.end);
-    let (mut piece, mut bytes) = (Vec::new(), 0);
+    let (mut chunk, mut bytes) = (Vec::new(), 0);
     rows.seek(&range.start)?;
     while let Some((key, value)) = rows.current() {
         bytes += key.len() + value.len();
-        piece.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-        if bytes >= piece_bytes {
+        chunk.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        if bytes >= chunk_bytes {
             bytes = 0;
-            if !take(std::mem::take(&mut piece)) {
+            if !visit(std::mem::take(&mut chunk)) {
                 return Ok(());
             }
         }
         rows.next()?;
     }
-    if !piece.is_empty() {
-        take(piece);
+    if !chunk.is_empty() {
+        visit(chunk);
     }
     Ok(())
 }
@@ -174,7 +174,7 @@ impl<'a> Replacement<'a> {
     /// Adds a row.
     pub fn put(&mut self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Result<(), StorageError> {
         self.batch.put(key, value);
-        if self.batch.bytes >= REPLACEMENT_BYTES {
+        if self.batch.bytes >= REPLACEMENT_BATCH_BYTES {
             self.state.write(std::mem::take(&mut self.batch))?;
         }
         Ok(())

@@ -9,23 +9,23 @@ use bytes::Bytes;
 use rocksdb::WriteBatch;
 use rocksdb::statistics::Ticker;
 
-use crate::folder::{Folder, Lock};
+use crate::data_dir::{DataDir, DirLock};
 use crate::inspect::{check_staged, inspect, mismatches};
 use crate::log::{GroupId, LogStore, Note, StorageError};
-use crate::metrics::{Snapshot, Written};
+use crate::metrics::{Snapshot, WrittenBytes};
 use crate::options::Options;
-use crate::rocks::clean::segments;
+use crate::rocks::clean::closed_segment_stats;
 use crate::rocks::db::{self, Access, LogDb};
 use crate::rocks::error::storage_error;
-use crate::rocks::log::{Parts, RocksLog};
+use crate::rocks::log::{LogParts, RocksLog};
 use crate::rocks::meta;
-use crate::rocks::recover::{Recovered, recover_rest};
-use crate::rocks::salvage::{LostRows, forget, salvage};
+use crate::rocks::recover::{Recovered, recover_skipping_damage};
+use crate::rocks::salvage::{LostRows, remove_quarantined, salvage};
 use crate::rocks::state::RocksState;
 use crate::rocks::verify::{Extent, verify};
-use crate::space::Space;
+use crate::space::SpaceMonitor;
 use crate::state::StateStore;
-use crate::watermark::{Databases, Marks, Watermark};
+use crate::watermark::{DatabaseMarks, Marks, Watermark};
 
 /// A node's log and state. They are closed when this and all other handles are dropped.
 pub struct Storage {
@@ -33,7 +33,7 @@ pub struct Storage {
     pub state: Arc<dyn StateStore>,
     rocks_log: Arc<RocksLog>,
     rocks_state: Arc<RocksState>,
-    folder: Folder,
+    dir: DataDir,
     lost_rows: Vec<LostRows>,
     durable: Marks,
 }
@@ -43,40 +43,40 @@ impl Storage {
     ///
     /// An unreadable store fails with [`StorageError::Damaged`], which names the file. One that is readable but has lost data is
     /// opened read-only, without changing anything on disk: see [`read_only`](Storage::read_only).
-    pub fn open(folder: &Path, options: Options) -> Result<Storage, StorageError> {
-        let folder = Folder::open(folder)?;
-        let lock = Arc::new(folder.lock()?);
-        if folder.is_new()? {
-            make(&folder, &options, &lock)?;
+    pub fn open(dir: &Path, options: Options) -> Result<Storage, StorageError> {
+        let dir = DataDir::open(dir)?;
+        let lock = Arc::new(dir.lock()?);
+        if dir.is_new()? {
+            create_store(&dir, &options, &lock)?;
         }
         let disk = options.env.disk.clone();
-        let space = Space::new(folder.path(), disk, options.mark_bytes, options.ballast_bytes);
+        let space = SpaceMonitor::new(dir.path(), disk, options.min_free_bytes, options.ballast_bytes);
         let (recovered, mut read_only, lost_rows) = if options.accept_loss {
-            space.make_room();
-            let (recovered, lost_rows) = repair(&folder, &options)?;
+            space.prepare_open();
+            let (recovered, lost_rows) = repair(&dir, &options)?;
             (recovered, None, lost_rows)
         } else {
-            let (recovered, damage) = inspect(&folder, &options)?;
+            let (recovered, damage) = inspect(&dir, &options)?;
             (recovered, damage, Vec::new())
         };
         let mut access = if read_only.is_some() {
             Access::Read
         } else {
-            space.make_room();
+            space.prepare_open();
             Access::Write
         };
-        let open = |access| Opened::new(&folder, access, &options, &lock, &recovered);
+        let open = |access| OpenedFiles::new(&dir, access, &options, &lock, &recovered);
         let mut opened = open(access);
         // Opening for writing flushes the WAL, which needs space.
         if matches!(opened, Err(StorageError::Full { .. })) {
-            space.give_ballast();
+            space.release_ballast();
             opened = open(access);
         }
         if let Err(error @ StorageError::Full { .. }) = opened {
             (access, read_only) = (Access::Read, Some(error));
             opened = open(access);
         }
-        let Opened {
+        let OpenedFiles {
             db,
             state,
             watermark,
@@ -84,12 +84,12 @@ impl Storage {
             durable,
         } = opened?;
         if access == Access::Write {
-            space.look();
+            space.check();
         }
         let state = Arc::new(state);
-        let parts = Parts {
-            unreported: options.accept_loss.then(|| durable.clone()),
-            folder: folder.clone(),
+        let parts = LogParts {
+            frozen_marks: options.accept_loss.then(|| durable.clone()),
+            dir: dir.clone(),
             db,
             options,
             space,
@@ -99,13 +99,13 @@ impl Storage {
             lock,
         };
         let log = Arc::new(RocksLog::start(parts)?);
-        state.tell(log.shared().clone());
+        state.attach_log(log.shared().clone());
         Ok(Storage {
             log: log.clone(),
             state: state.clone(),
             rocks_log: log,
             rocks_state: state,
-            folder,
+            dir,
             lost_rows,
             durable,
         })
@@ -127,13 +127,13 @@ impl Storage {
     }
 
     /// The reason that the store must be reopened to accept writes again. It is set only once there is space to reopen it.
-    pub fn held(&self) -> Option<&str> {
-        self.rocks_log.shared().space.held()
+    pub fn reopen_reason(&self) -> Option<&str> {
+        self.rocks_log.shared().space.reopen_reason()
     }
 
     /// Makes all current and future writes that are blocked on the disk fail. Call it before the process exits.
-    pub fn give_up_waiting(&self) {
-        self.rocks_log.shared().space.give_up();
+    pub fn fail_blocked_writes(&self) {
+        self.rocks_log.shared().space.fail_blocked_writes();
     }
 
     /// Returns a snapshot of the metrics.
@@ -141,13 +141,13 @@ impl Storage {
         let shared = self.rocks_log.shared();
         let metrics = &shared.metrics;
         let read = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
-        let (segments, segment_bytes) = segments(&self.rocks_log);
+        let (segments, segment_bytes) = closed_segment_stats(&self.rocks_log);
         Snapshot {
             sync_ns: metrics.sync_ns.read(),
             batch_bytes: metrics.batch_bytes.read(),
             batch_ops: metrics.batch_ops.read(),
             appended_bytes: read(&metrics.appended_bytes),
-            written: Written {
+            written: WrittenBytes {
                 wal: shared.db.ticker(Ticker::WalFileBytes),
                 flush: shared.db.ticker(Ticker::FlushWriteBytes),
                 compaction: shared.db.ticker(Ticker::CompactWriteBytes),
@@ -174,18 +174,18 @@ impl Storage {
         }
         self.state.flush()?;
         let shared = self.rocks_log.shared();
-        if shared.unreported.swap(None).is_some() {
+        if shared.frozen_marks.swap(None).is_some() {
             shared.lower_watermark()?;
         }
         match self.lost_rows.is_empty() {
             true => Ok(()),
-            false => forget(&self.folder),
+            false => remove_quarantined(&self.dir),
         }
     }
 }
 
 /// A store's open databases and watermark.
-struct Opened {
+struct OpenedFiles {
     db: LogDb,
     state: RocksState,
     watermark: Watermark,
@@ -193,30 +193,30 @@ struct Opened {
     durable: Marks,
 }
 
-impl Opened {
+impl OpenedFiles {
     fn new(
-        folder: &Folder,
+        dir: &DataDir,
         access: Access,
         options: &Options,
-        lock: &Arc<Lock>,
+        lock: &Arc<DirLock>,
         recovered: &Recovered,
-    ) -> Result<Opened, StorageError> {
-        let db = LogDb::open(folder, access, options)?;
-        let state = RocksState::open(&folder.state(), access, options, Some(lock.clone()))?;
+    ) -> Result<OpenedFiles, StorageError> {
+        let db = LogDb::open(dir, access, options)?;
+        let state = RocksState::open(&dir.state(), access, options, Some(lock.clone()))?;
         if options.accept_loss {
             check_staged(&state, recovered)?;
         }
-        let (watermark, marks) = open_watermark(folder, access, options)?;
+        let (watermark, marks) = open_watermark(dir, access, options)?;
         let mut recovered = recovered.clone();
         if !access.is_read() {
-            recovered = begin_segment(&db, give_up_lost(&db, recovered, &marks, options)?)?;
+            recovered = start_new_segment(&db, discard_lost_entries(&db, recovered, &marks, options)?)?;
             if options.accept_loss {
                 // A repair restarts the databases' sequence and manifest numbers.
-                *watermark.databases() = Databases::default();
+                *watermark.databases() = DatabaseMarks::default();
                 watermark.lower(|| marks.clone())?;
             }
         }
-        Ok(Opened {
+        Ok(OpenedFiles {
             db,
             state,
             watermark,
@@ -227,7 +227,7 @@ impl Opened {
 }
 
 /// With `accept_loss`, removes unreadable entries from the segment index, and marks every group as [`Note::Lossy`].
-fn give_up_lost(
+fn discard_lost_entries(
     db: &LogDb,
     mut recovered: Recovered,
     marks: &Marks,
@@ -247,14 +247,14 @@ fn give_up_lost(
             "discarding lost entries: {}",
             lost.error
         );
-        let Some(found) = recovered.groups.get_mut(&lost.group) else {
+        let Some(log) = recovered.groups.get_mut(&lost.group) else {
             continue;
         };
-        found.runs.cut(lost.indexes);
-        let runs = found.runs.of_segment(lost.segment);
+        log.runs.remove_range(lost.indexes);
+        let runs = log.runs.in_segment(lost.segment);
         batch.put_cf(
             meta,
-            meta::directory_key(lost.segment, lost.group),
+            meta::segment_index_key(lost.segment, lost.group),
             meta::encode_runs(&runs),
         );
     }
@@ -262,66 +262,66 @@ fn give_up_lost(
     for group in marks.keys() {
         recovered.groups.entry(*group).or_default();
     }
-    for (group, found) in &mut recovered.groups {
-        let mark = Bytes::from_static(&[1]);
-        batch.put_cf(meta, meta::note_key(*group, Note::Lossy), &mark);
-        found.notes.push((Note::Lossy as u8, mark));
+    for (group, log) in &mut recovered.groups {
+        let marker = Bytes::from_static(&[1]);
+        batch.put_cf(meta, meta::note_key(*group, Note::Lossy), &marker);
+        log.notes.push((Note::Lossy as u8, marker));
     }
     db.write_synced(batch).map_err(|error| db.error(&error))?;
     Ok(recovered)
 }
 
-fn make(folder: &Folder, options: &Options, lock: &Arc<Lock>) -> Result<(), StorageError> {
-    drop(LogDb::open(folder, Access::Create, options)?);
+fn create_store(dir: &DataDir, options: &Options, lock: &Arc<DirLock>) -> Result<(), StorageError> {
+    drop(LogDb::open(dir, Access::Create, options)?);
     drop(RocksState::open(
-        &folder.state(),
+        &dir.state(),
         Access::Create,
         options,
         Some(lock.clone()),
     )?);
-    drop(Watermark::create(&folder.watermark())?);
-    folder.complete()
+    drop(Watermark::create(&dir.watermark())?);
+    dir.mark_initialized()
 }
 
 /// Repairs the store from its remaining files: has RocksDB rebuild the log's manifests, and salvages the state.
-fn repair(folder: &Folder, options: &Options) -> Result<(Recovered, Vec<LostRows>), StorageError> {
-    let (watermark, _) = open_watermark(folder, Access::Read, options)?;
+fn repair(dir: &DataDir, options: &Options) -> Result<(Recovered, Vec<LostRows>), StorageError> {
+    let (watermark, _) = open_watermark(dir, Access::Read, options)?;
     let [log, cold, state] = watermark.databases().manifests;
-    for (mark, path) in [(log, folder.log()), (cold, folder.cold())] {
+    for (mark, path) in [(log, dir.log()), (cold, dir.cold())] {
         let opened = mark
             .check(&path)
-            .and_then(|()| LogDb::open(folder, Access::Read, options));
+            .and_then(|()| LogDb::open(dir, Access::Read, options));
         if let Err(StorageError::Damaged { file, .. }) = opened
             && file.starts_with(&path)
         {
             tracing::warn!("rebuilding {} from its remaining files", path.display());
             let is_table = file.extension().is_some_and(|extension| extension == "sst");
-            let repaired = match path == folder.log() {
+            let repaired = match path == dir.log() {
                 true => db::repair_hot(&path, options, is_table),
                 false => rocksdb::DB::repair(&rocksdb::Options::default(), &path),
             };
             repaired.map_err(|error| storage_error(&path, &error))?;
         }
     }
-    let recovered = recover_rest(&LogDb::open(folder, Access::Read, options)?)?;
-    let stale = state.check(&folder.state()).err().or_else(|| {
-        let state = RocksState::open(&folder.state(), Access::Read, options, None).ok()?;
+    let recovered = recover_skipping_damage(&LogDb::open(dir, Access::Read, options)?)?;
+    let stale = state.check(&dir.state()).err().or_else(|| {
+        let state = RocksState::open(&dir.state(), Access::Read, options, None).ok()?;
         state.verify().ok()?;
-        mismatches(folder, &state, &recovered, options)
+        mismatches(dir, &state, &recovered, options)
             .into_iter()
             .find(|error| matches!(error, StorageError::Damaged { .. }))
     });
-    Ok((recovered, salvage(folder, options, stale)?))
+    Ok((recovered, salvage(dir, options, stale)?))
 }
 
 fn open_watermark(
-    folder: &Folder,
+    dir: &DataDir,
     access: Access,
     options: &Options,
 ) -> Result<(Watermark, Marks), StorageError> {
-    match Watermark::open(&folder.watermark(), access != Access::Read) {
+    match Watermark::open(&dir.watermark(), access != Access::Read) {
         Err(StorageError::Damaged { .. }) if options.accept_loss => {
-            Ok((Watermark::create(&folder.watermark())?, Marks::new()))
+            Ok((Watermark::create(&dir.watermark())?, Marks::new()))
         }
         opened => opened,
     }
@@ -329,18 +329,18 @@ fn open_watermark(
 
 /// Closes the previously active segment. RocksDB flushes the memtable that it recovers from the WAL, and later files must not
 /// overlap it.
-fn begin_segment(db: &LogDb, mut recovered: Recovered) -> Result<Recovered, StorageError> {
+fn start_new_segment(db: &LogDb, mut recovered: Recovered) -> Result<Recovered, StorageError> {
     if !recovered.is_active_used {
         return Ok(recovered);
     }
     let meta = db.family(db::META)?;
     let mut batch = WriteBatch::default();
-    for (group, found) in &recovered.groups {
-        let runs = found.runs.of_segment(recovered.active);
+    for (group, log) in &recovered.groups {
+        let runs = log.runs.in_segment(recovered.active);
         if !runs.is_empty() {
             batch.put_cf(
                 meta,
-                meta::directory_key(recovered.active, *group),
+                meta::segment_index_key(recovered.active, *group),
                 meta::encode_runs(&runs),
             );
         }

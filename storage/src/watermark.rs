@@ -24,29 +24,29 @@ use crate::rocks::manifest;
 
 const MAGIC: &[u8; 4] = b"MSWM";
 const VERSION: u32 = 1;
-const HEADER: usize = 20;
-const ROW: usize = 12;
-const TRAILER: usize = 64;
-const SLOT: usize = 256 << 10;
+const HEADER_BYTES: usize = 20;
+const ROW_BYTES: usize = 12;
+const TRAILER_BYTES: usize = 64;
+const SLOT_BYTES: usize = 256 << 10;
 
 /// Maximum groups that fit in a slot.
-pub const MAX_GROUPS: usize = (SLOT - HEADER - 4 - TRAILER - 4) / ROW;
+pub const MAX_GROUPS: usize = (SLOT_BYTES - HEADER_BYTES - 4 - TRAILER_BYTES - 4) / ROW_BYTES;
 
 /// For each group, one past its last durable index.
 pub type Marks = BTreeMap<GroupId, u64>;
 
 /// The durable positions of the RocksDB databases. All zero if unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Databases {
+pub struct DatabaseMarks {
     /// RocksDB's sequence number of the log's last synced write. It covers votes and other notes, which have no index.
     pub sequence: u64,
-    pub manifests: [manifest::Mark; 3],
+    pub manifests: [manifest::ManifestMark; 3],
 }
 
-impl Databases {
-    fn encode(&self, turn: u64) -> Vec<u8> {
+impl DatabaseMarks {
+    fn encode(&self, generation: u64) -> Vec<u8> {
         let manifests = self.manifests.iter().flat_map(|mark| [mark.number, mark.bytes]);
-        let mut trailer: Vec<u8> = [turn, self.sequence]
+        let mut trailer: Vec<u8> = [generation, self.sequence]
             .into_iter()
             .chain(manifests)
             .flat_map(u64::to_le_bytes)
@@ -55,13 +55,13 @@ impl Databases {
         trailer
     }
 
-    fn decode(trailer: &[u8], turn: u64) -> Option<Databases> {
-        let (mut fields, checksum) = trailer.split_at_checked(TRAILER)?;
+    fn decode(trailer: &[u8], generation: u64) -> Option<DatabaseMarks> {
+        let (mut fields, checksum) = trailer.split_at_checked(TRAILER_BYTES)?;
         let is_valid =
-            checksum.starts_with(&crc32c::crc32c(fields).to_le_bytes()) && fields.get_u64_le() == turn;
-        is_valid.then(|| Databases {
+            checksum.starts_with(&crc32c::crc32c(fields).to_le_bytes()) && fields.get_u64_le() == generation;
+        is_valid.then(|| DatabaseMarks {
             sequence: fields.get_u64_le(),
-            manifests: std::array::from_fn(|_| manifest::Mark {
+            manifests: std::array::from_fn(|_| manifest::ManifestMark {
                 number: fields.get_u64_le(),
                 bytes: fields.get_u64_le(),
             }),
@@ -74,12 +74,12 @@ pub struct Watermark {
     path: PathBuf,
     inner: Mutex<Inner>,
     /// Has its own lock, so that the log writer never waits for this file.
-    databases: Mutex<Databases>,
+    databases: Mutex<DatabaseMarks>,
 }
 
 struct Inner {
     file: File,
-    turn: u64,
+    generation: u64,
 }
 
 impl Watermark {
@@ -91,13 +91,13 @@ impl Watermark {
             .create(true)
             .truncate(true)
             .open(path);
-        let file = file.map_err(|error| failed(path, &error))?;
+        let file = file.map_err(|error| io_error(path, &error))?;
         let watermark = Watermark {
             path: path.into(),
-            inner: Mutex::new(Inner { file, turn: 0 }),
+            inner: Mutex::new(Inner { file, generation: 0 }),
             databases: Mutex::default(),
         };
-        watermark.fill().map_err(|error| failed(path, &error))?;
+        watermark.fill().map_err(|error| io_error(path, &error))?;
         // Write both slots, so that one survives if the other is corrupted later.
         watermark.write(Marks::new)?;
         watermark.write(Marks::new)?;
@@ -109,16 +109,20 @@ impl Watermark {
         let file = OpenOptions::new().read(true).write(is_writable).open(path);
         let file = file.map_err(|error| match error.kind() {
             ErrorKind::NotFound => damaged(path, "the file is missing"),
-            _ => failed(path, &error),
+            _ => io_error(path, &error),
         })?;
         let slots = [0, 1].map(|slot| read_slot(&file, slot));
-        let newest = slots.into_iter().flatten().max_by_key(|(turn, ..)| *turn);
-        let (turn, marks, databases) = newest.ok_or_else(|| damaged(path, "no valid watermark slot"))?;
-        forget_pages(&file);
+        let newest = slots
+            .into_iter()
+            .flatten()
+            .max_by_key(|(generation, ..)| *generation);
+        let (generation, marks, databases) =
+            newest.ok_or_else(|| damaged(path, "no valid watermark slot"))?;
+        evict_page_cache(&file);
         Ok((
             Watermark {
                 path: path.into(),
-                inner: Mutex::new(Inner { file, turn }),
+                inner: Mutex::new(Inner { file, generation }),
                 databases: Mutex::new(databases),
             },
             marks,
@@ -136,9 +140,9 @@ impl Watermark {
                 marks.len()
             )));
         }
-        let turn = inner.turn + 1;
-        let slot = [encode(turn, &marks), self.databases().encode(turn)].concat();
-        let offset = (turn % 2) * SLOT as u64;
+        let generation = inner.generation + 1;
+        let slot = [encode(generation, &marks), self.databases().encode(generation)].concat();
+        let offset = (generation % 2) * SLOT_BYTES as u64;
         let written = inner
             .file
             .write_all_at(&slot, offset)
@@ -146,11 +150,11 @@ impl Watermark {
         written.map_err(|error| match error.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => StorageError::Full {
                 free_bytes: 0,
-                mark_bytes: SLOT as u64,
+                min_free_bytes: SLOT_BYTES as u64,
             },
-            _ => failed(&self.path, &error),
+            _ => io_error(&self.path, &error),
         })?;
-        inner.turn = turn;
+        inner.generation = generation;
         Ok(slot.len())
     }
 
@@ -162,15 +166,15 @@ impl Watermark {
     }
 
     /// The database marks that were read from the file, or that the next write will store.
-    pub fn databases(&self) -> MutexGuard<'_, Databases> {
+    pub fn databases(&self) -> MutexGuard<'_, DatabaseMarks> {
         self.databases.lock()
     }
 
     fn fill(&self) -> std::io::Result<()> {
         let inner = self.lock();
-        inner.file.write_all_at(&vec![0; 2 * SLOT], 0)?;
+        inner.file.write_all_at(&vec![0; 2 * SLOT_BYTES], 0)?;
         inner.file.sync_data()?;
-        forget_pages(&inner.file);
+        evict_page_cache(&inner.file);
         Ok(())
     }
 
@@ -181,16 +185,16 @@ impl Watermark {
 
 /// Evicts a file from the page cache. After a large read or write the kernel caches it as one large folio, and accounts each
 /// small write as the whole folio. That would add half a megabyte to the process's `write_bytes` many times per second.
-fn forget_pages(file: &File) {
+fn evict_page_cache(file: &File) {
     // This is only a hint. A failure affects nothing but the statistics.
     let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
-pub(crate) fn encode(turn: u64, marks: &Marks) -> Vec<u8> {
-    let mut slot = Vec::with_capacity(HEADER + marks.len() * ROW + 4);
+pub(crate) fn encode(generation: u64, marks: &Marks) -> Vec<u8> {
+    let mut slot = Vec::with_capacity(HEADER_BYTES + marks.len() * ROW_BYTES + 4);
     slot.extend_from_slice(MAGIC);
     slot.extend_from_slice(&VERSION.to_le_bytes());
-    slot.extend_from_slice(&turn.to_le_bytes());
+    slot.extend_from_slice(&generation.to_le_bytes());
     slot.extend_from_slice(&(marks.len() as u32).to_le_bytes());
     for (group, next) in marks {
         slot.extend_from_slice(&group.0.to_le_bytes());
@@ -201,46 +205,54 @@ pub(crate) fn encode(turn: u64, marks: &Marks) -> Vec<u8> {
     slot
 }
 
-fn read_slot(file: &File, slot: u64) -> Option<(u64, Marks, Databases)> {
-    let mut bytes = vec![0; SLOT];
+fn read_slot(file: &File, slot: u64) -> Option<(u64, Marks, DatabaseMarks)> {
+    let mut bytes = vec![0; SLOT_BYTES];
     let mut read = 0;
-    while read < SLOT {
-        match file.read_at(&mut bytes[read..], slot * SLOT as u64 + read as u64) {
+    while read < SLOT_BYTES {
+        match file.read_at(&mut bytes[read..], slot * SLOT_BYTES as u64 + read as u64) {
             Ok(0) => break,
             Ok(n) => read += n,
             Err(error) if error.kind() == ErrorKind::Interrupted => (),
             Err(_) => return None,
         }
     }
-    let (turn, marks) = decode(&bytes[..read])?;
-    let databases = Databases::decode(bytes.get(HEADER + marks.len() * ROW + 4..read)?, turn);
-    Some((turn, marks, databases.unwrap_or_default()))
+    let (generation, marks) = decode(&bytes[..read])?;
+    let databases = DatabaseMarks::decode(
+        bytes.get(HEADER_BYTES + marks.len() * ROW_BYTES + 4..read)?,
+        generation,
+    );
+    Some((generation, marks, databases.unwrap_or_default()))
 }
 
 pub(crate) fn decode(slot: &[u8]) -> Option<(u64, Marks)> {
-    let word = |at: usize| Some(u32::from_le_bytes(slot.get(at..at + 4)?.try_into().ok()?));
-    let long = |at: usize| Some(u64::from_le_bytes(slot.get(at..at + 8)?.try_into().ok()?));
-    if slot.get(..4)? != MAGIC || word(4)? != VERSION {
+    let read_u32 = |at: usize| Some(u32::from_le_bytes(slot.get(at..at + 4)?.try_into().ok()?));
+    let read_u64 = |at: usize| Some(u64::from_le_bytes(slot.get(at..at + 8)?.try_into().ok()?));
+    if slot.get(..4)? != MAGIC || read_u32(4)? != VERSION {
         return None;
     }
-    let count = word(16)? as usize;
-    let end = HEADER + count.min(MAX_GROUPS) * ROW;
-    if crc32c::crc32c(slot.get(..end)?) != word(end)? {
+    let count = read_u32(16)? as usize;
+    let end = HEADER_BYTES + count.min(MAX_GROUPS) * ROW_BYTES;
+    if crc32c::crc32c(slot.get(..end)?) != read_u32(end)? {
         return None;
     }
-    let row = |k: usize| Some((GroupId(word(HEADER + k * ROW)?), long(HEADER + k * ROW + 4)?));
-    Some((long(8)?, (0..count).map(row).collect::<Option<Marks>>()?))
+    let row = |k: usize| {
+        Some((
+            GroupId(read_u32(HEADER_BYTES + k * ROW_BYTES)?),
+            read_u64(HEADER_BYTES + k * ROW_BYTES + 4)?,
+        ))
+    };
+    Some((read_u64(8)?, (0..count).map(row).collect::<Option<Marks>>()?))
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> StorageError {
+fn io_error(path: &Path, error: &std::io::Error) -> StorageError {
     StorageError::Io(format!("{}: {error}", path.display()))
 }
 
-fn damaged(path: &Path, what: &str) -> StorageError {
+fn damaged(path: &Path, detail: &str) -> StorageError {
     StorageError::Damaged {
         file: path.into(),
         offset: 0,
-        what: what.into(),
+        detail: detail.into(),
     }
 }
 
@@ -252,13 +264,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn slots_round_trip(turn: u64, marks: BTreeMap<u32, u64>) {
+        fn slots_round_trip(generation: u64, marks: BTreeMap<u32, u64>) {
             let marks: Marks = marks.into_iter().map(|(group, next)| (GroupId(group), next)).collect();
-            prop_assert_eq!(decode(&encode(turn, &marks)), Some((turn, marks)));
+            prop_assert_eq!(decode(&encode(generation, &marks)), Some((generation, marks)));
         }
 
         #[test]
-        fn any_bytes_are_survived(slot: Vec<u8>) {
+        fn arbitrary_bytes_do_not_panic(slot: Vec<u8>) {
             let _ = decode(&slot);
         }
     }
@@ -271,13 +283,15 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_counts_as_the_pages_it_changes() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("watermark");
+    fn write_dirties_only_the_pages_it_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("watermark");
         let check = |watermark: Watermark| {
             let before = written();
-            for turn in 0..10 {
-                watermark.write(|| Marks::from([(GroupId(1), turn)])).unwrap();
+            for generation in 0..10 {
+                watermark
+                    .write(|| Marks::from([(GroupId(1), generation)]))
+                    .unwrap();
             }
             assert!(written() - before <= 10 * 8192);
         };
@@ -286,9 +300,9 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_that_was_lowered_does_not_come_back() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("watermark");
+    fn lowered_mark_survives_the_loss_of_one_slot() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("watermark");
         let marks = |next| Marks::from([(GroupId(1), next)]);
         let watermark = Watermark::create(&path).unwrap();
         watermark.write(|| marks(9)).unwrap();
@@ -297,14 +311,14 @@ mod tests {
         for slot in [0, 1] {
             assert_eq!(Watermark::open(&path, true).unwrap().1, marks(5));
             let file = OpenOptions::new().write(true).open(&path).unwrap();
-            file.write_all_at(b"x", slot * SLOT as u64 + 30).unwrap();
+            file.write_all_at(b"x", slot * SLOT_BYTES as u64 + 30).unwrap();
         }
     }
 
     #[test]
-    fn a_slot_that_format_2_overwrote_says_nothing_about_the_databases() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("watermark");
+    fn trailer_is_ignored_after_format_2_overwrites_its_slot() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("watermark");
         let sequence = || Watermark::open(&path, false).unwrap().0.databases().sequence;
         let watermark = Watermark::create(&path).unwrap();
         watermark.databases().sequence = 7;
@@ -319,9 +333,9 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_slot_leaves_the_other() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("watermark");
+    fn torn_slot_falls_back_to_the_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("watermark");
         let marks = |next| Marks::from([(GroupId(1), next)]);
         let watermark = Watermark::create(&path).unwrap();
         watermark.write(|| marks(5)).unwrap();
@@ -331,7 +345,7 @@ mod tests {
         let file = OpenOptions::new().write(true).open(&path).unwrap();
         file.write_all_at(b"x", 30).unwrap();
         assert_eq!(Watermark::open(&path, true).unwrap().1, marks(5));
-        file.write_all_at(b"x", SLOT as u64 + 30).unwrap();
+        file.write_all_at(b"x", SLOT_BYTES as u64 + 30).unwrap();
         assert!(matches!(
             Watermark::open(&path, true),
             Err(StorageError::Damaged { .. })

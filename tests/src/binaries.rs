@@ -42,11 +42,11 @@ pub fn previous() -> Result<PathBuf> {
 
 fn beside_this_executable() -> Result<PathBuf> {
     let executable = std::env::current_exe().context("where is this executable?")?;
-    let folder = executable.parent().context("an executable lies in a folder")?;
-    let profile = if folder.ends_with("deps") {
-        folder.parent().unwrap_or(folder)
+    let dir = executable.parent().context("an executable lies in a folder")?;
+    let profile = if dir.ends_with("deps") {
+        dir.parent().unwrap_or(dir)
     } else {
-        folder
+        dir
     };
     Ok(profile.join("mainstem"))
 }

@@ -17,7 +17,7 @@ use crate::mqtt::Version;
 use crate::server::{Launch, Server, Signal};
 
 /// Environment variable that overrides the install directory of the client programs.
-pub const FOLDER_VARIABLE: &str = "MAINSTEM_CLIENTS";
+pub const DIR_VARIABLE: &str = "MAINSTEM_CLIENTS";
 
 /// Checks that every NATS client program runs, as listed in `tests/clients/README.md`.
 pub const CHECKS: [&str; 25] = [
@@ -133,7 +133,7 @@ pub fn start_broker() -> Result<Server> {
 /// # Errors
 /// The CLI is not installed.
 pub fn natscli(url: &str) -> Result<Command> {
-    let mut command = installed(&folder()?.join("natscli/nats"))?;
+    let mut command = installed(&install_dir()?.join("natscli/nats"))?;
     command.args(["--server", url, "--no-context", "--timeout", "10s"]);
     Ok(command)
 }
@@ -170,10 +170,10 @@ pub fn check_mqtt(client: Client, url: &str, version: Version) -> Result<()> {
     let count = if version == Version::V5 { 7 } else { 5 };
     let number = (version as u8).to_string();
     let output = client
-        .command(&folder()?, "mqtt")?
+        .command(&install_dir()?, "mqtt")?
         .args([url, &number])
         .output()?;
-    judge(&output, &MQTT_CHECKS[..count])
+    verify_report(&output, &MQTT_CHECKS[..count])
 }
 
 /// Runs the stomp.py checks against a broker, using the given STOMP version.
@@ -183,10 +183,10 @@ pub fn check_mqtt(client: Client, url: &str, version: Version) -> Result<()> {
 pub fn check_stomp(url: &str, version: &str) -> Result<()> {
     let count = if version == "1.0" { 4 } else { 5 };
     let output = Client::Python
-        .command(&folder()?, "stomp_py")?
+        .command(&install_dir()?, "stomp_py")?
         .args([url, version])
         .output()?;
-    judge(&output, &STOMP_CHECKS[..count])
+    verify_report(&output, &STOMP_CHECKS[..count])
 }
 
 /// Runs one part of the pika checks against a broker.
@@ -195,13 +195,13 @@ pub fn check_stomp(url: &str, version: &str) -> Result<()> {
 /// As for [`check`].
 pub fn check_amqp(url: &str, part: &str) -> Result<()> {
     let output = Client::Python
-        .command(&folder()?, "amqp")?
+        .command(&install_dir()?, "amqp")?
         .args([url, part])
         .output()?;
     match part {
-        "all" => judge(&output, &AMQP_CHECKS),
-        "queues" => judge(&output, &AMQP_QUEUE_CHECKS),
-        part => judge(&output, &[part]),
+        "all" => verify_report(&output, &AMQP_CHECKS),
+        "queues" => verify_report(&output, &AMQP_QUEUE_CHECKS),
+        part => verify_report(&output, &[part]),
     }
 }
 
@@ -211,10 +211,10 @@ pub fn check_amqp(url: &str, part: &str) -> Result<()> {
 /// As for [`check`].
 pub fn check_celery(url: &str) -> Result<()> {
     let output = Client::Python
-        .command(&folder()?, "celery_tasks")?
+        .command(&install_dir()?, "celery_tasks")?
         .arg(url)
         .output()?;
-    judge(&output, &["defaults", "quorum_queues"])
+    verify_report(&output, &["defaults", "quorum_queues"])
 }
 
 /// Uses pika to publish `count` messages to a queue and consume them through the nodes at `urls`. Calls `half_way` once half of
@@ -224,24 +224,24 @@ pub fn check_celery(url: &str) -> Result<()> {
 /// As for [`check`].
 pub fn load_amqp(urls: &[String], (count, max_priority): (usize, u8), half_way: impl FnOnce()) -> Result<()> {
     let mut child = Client::Python
-        .command(&folder()?, "amqp_load")?
+        .command(&install_dir()?, "amqp_load")?
         .args([urls.join(","), count.to_string(), max_priority.to_string()])
         .stdout(Stdio::piped())
         .spawn()?;
-    let mut said = BufReader::new(child.stdout.take().context("no output")?);
+    let mut stdout = BufReader::new(child.stdout.take().context("no output")?);
     let mut line = String::new();
-    said.read_line(&mut line)?;
+    stdout.read_line(&mut line)?;
     if line == "half\n" {
         half_way();
         line.clear();
     }
-    said.read_to_string(&mut line)?;
+    stdout.read_to_string(&mut line)?;
     let output = Output {
         status: child.wait()?,
         stdout: line.into_bytes(),
         stderr: Vec::new(),
     };
-    judge(&output, &["load"])
+    verify_report(&output, &["load"])
 }
 
 /// Runs the kafka-python checks against the brokers.
@@ -250,7 +250,7 @@ pub fn load_amqp(urls: &[String], (count, max_priority): (usize, u8), half_way: 
 /// As for [`check`].
 pub fn check_kafka_python(brokers: &[SocketAddr]) -> Result<()> {
     let output = kafka_python("checks", brokers)?.output()?;
-    judge(&output, &KAFKA_CHECKS)
+    verify_report(&output, &KAFKA_CHECKS)
 }
 
 /// Builds the command that runs `task` of the kafka-python program against the given brokers.
@@ -258,7 +258,7 @@ pub fn check_kafka_python(brokers: &[SocketAddr]) -> Result<()> {
 /// # Errors
 /// The program is not installed.
 pub fn kafka_python(task: &str, addresses: &[SocketAddr]) -> Result<Command> {
-    let mut command = Client::Python.command(&folder()?, "kafka_py")?;
+    let mut command = Client::Python.command(&install_dir()?, "kafka_py")?;
     command
         .arg(task)
         .args(addresses.iter().map(SocketAddr::to_string));
@@ -270,7 +270,7 @@ pub fn kafka_python(task: &str, addresses: &[SocketAddr]) -> Result<Command> {
 /// # Errors
 /// MQTT.js is not installed, or the server's signature is invalid.
 pub fn scram_js(url: &str, user: &str, password: &str) -> Result<bool> {
-    let mut command = Client::Node.command(&folder()?, "scram")?;
+    let mut command = Client::Node.command(&install_dir()?, "scram")?;
     let output = command.args([url, user, password]).output()?;
     match output.status.code() {
         Some(0) => Ok(true),
@@ -297,17 +297,17 @@ pub fn mosquitto(program: &str, address: SocketAddr) -> Result<Command> {
 pub fn installed_command(program: &str) -> Result<Command> {
     let path = env::var_os("PATH").unwrap_or_default();
     ensure!(
-        env::split_paths(&path).any(|folder| folder.join(program).is_file()),
+        env::split_paths(&path).any(|dir| dir.join(program).is_file()),
         "no {program}: run `make clients`"
     );
     Ok(Command::new(program))
 }
 
-fn judge(output: &Output, checks: &[&str]) -> Result<()> {
-    let said = String::from_utf8_lossy(&output.stdout);
-    let complained = String::from_utf8_lossy(&output.stderr);
+fn verify_report(output: &Output, checks: &[&str]) -> Result<()> {
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     let report: Value =
-        serde_json::from_str(said.trim()).with_context(|| format!("no report: {said}{complained}"))?;
+        serde_json::from_str(stdout.trim()).with_context(|| format!("no report: {stdout}{stderr}"))?;
     let passed: Vec<&str> = report["passed"]
         .as_array()
         .into_iter()
@@ -316,19 +316,19 @@ fn judge(output: &Output, checks: &[&str]) -> Result<()> {
         .collect();
     ensure!(
         output.status.success() && passed == checks,
-        "{}: failed {}; passed {passed:?} of {checks:?}\n{complained}",
+        "{}: failed {}; passed {passed:?} of {checks:?}\n{stderr}",
         report["client"],
         report["failed"]
     );
     Ok(())
 }
 
-fn folder() -> Result<PathBuf> {
-    if let Some(folder) = env::var_os(FOLDER_VARIABLE) {
-        return Ok(folder.into());
+fn install_dir() -> Result<PathBuf> {
+    if let Some(dir) = env::var_os(DIR_VARIABLE) {
+        return Ok(dir.into());
     }
-    let cache = match env::var_os("XDG_CACHE_HOME").filter(|folder| !folder.is_empty()) {
-        Some(folder) => PathBuf::from(folder),
+    let cache = match env::var_os("XDG_CACHE_HOME").filter(|dir| !dir.is_empty()) {
+        Some(dir) => PathBuf::from(dir),
         None => PathBuf::from(env::var_os("HOME").context("no home folder")?).join(".cache"),
     };
     Ok(cache.join("mainstem").join("clients"))
@@ -337,7 +337,7 @@ fn folder() -> Result<PathBuf> {
 fn installed(program: &Path) -> Result<Command> {
     ensure!(
         program.exists(),
-        "no {}: run `make clients`, or set {FOLDER_VARIABLE}",
+        "no {}: run `make clients`, or set {DIR_VARIABLE}",
         program.display()
     );
     Ok(Command::new(program))
@@ -350,7 +350,7 @@ impl Client {
     /// # Errors
     /// The program is not installed.
     pub fn program(self, name: &str) -> Result<Command> {
-        let mut command = self.command(&folder()?, name)?;
+        let mut command = self.command(&install_dir()?, name)?;
         command.args(matches!(self, Self::Go | Self::Rust).then_some(name));
         Ok(command)
     }
@@ -360,26 +360,30 @@ impl Client {
     /// # Errors
     /// As for [`check`].
     pub fn passes(self, name: &str, arguments: &[impl AsRef<OsStr>], checks: &[&str]) -> Result<()> {
-        judge(&self.program(name)?.args(arguments).output()?, checks)
+        verify_report(&self.program(name)?.args(arguments).output()?, checks)
     }
 
     /// Runs one part of the client's NATS program (see `tests/clients/README.md`) and requires exactly `checks` to pass.
     fn run(self, part: &str, checks: &[&str], server: &Server) -> Result<()> {
         let url = format!("nats://{}", server.nats_address()?);
-        let output = self.command(&folder()?, "client")?.args([&url, part]).output()?;
-        judge(&output, checks).map_err(|error| anyhow!("{error:#}\nthe broker wrote:\n{}", server.log()))
+        let output = self
+            .command(&install_dir()?, "client")?
+            .args([&url, part])
+            .output()?;
+        verify_report(&output, checks)
+            .map_err(|error| anyhow!("{error:#}\nthe broker wrote:\n{}", server.log()))
     }
 
     /// Builds the command for the script `name` (Python, Node) or for the language's single binary (Go, Rust).
-    fn command(self, folder: &Path, name: &str) -> Result<Command> {
+    fn command(self, dir: &Path, name: &str) -> Result<Command> {
         let (program, argument) = match self {
             Self::Python => ("python/venv/bin/python", Some(format!("python/{name}.py"))),
             Self::Node => ("node/node", Some(format!("node/{name}.mjs"))),
             Self::Go => ("go/client", None),
             Self::Rust => ("rust/debug/client", None),
         };
-        let mut command = installed(&folder.join(program))?;
-        command.args(argument.map(|argument| folder.join(argument)));
+        let mut command = installed(&dir.join(program))?;
+        command.args(argument.map(|argument| dir.join(argument)));
         Ok(command)
     }
 }

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, WAIT_TIMEOUT};
 
 /// A server address and the headers to send with every request. Each request opens a new connection.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ impl Client {
     }
 
     /// Creates a client for one of the server's HTTP listeners: `api` is `http`, `rest`, `registry`, `console` or `management`.
-    pub fn of(server: &Server, api: &str) -> Result<Self> {
+    pub fn for_api(server: &Server, api: &str) -> Result<Self> {
         let label = match api {
             "http" | "rest" => api.to_uppercase(),
             _ => api[..1].to_uppercase() + &api[1..],
@@ -87,7 +87,7 @@ impl Client {
 
     pub fn connect(&self) -> Result<TcpStream> {
         let stream = TcpStream::connect(self.address)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         Ok(stream)
     }
 

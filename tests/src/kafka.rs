@@ -11,10 +11,10 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::binaries;
 use crate::clients::installed_command;
 use crate::cluster::free_base;
-use crate::server::{Launch, PATIENCE, Server};
+use crate::server::{Launch, Server, WAIT_TIMEOUT};
 
 /// Arguments that put the other protocols' listeners on ephemeral ports.
-const OTHERS: [&str; 6] = ["--amqp-port", "0", "--stomp-port", "0", "--mqtt-port", "0"];
+const OTHER_PORT_ARGS: [&str; 6] = ["--amqp-port", "0", "--stomp-port", "0", "--mqtt-port", "0"];
 
 /// Starts a broker with Kafka on a free port; `yaml` is its configuration file.
 ///
@@ -30,7 +30,7 @@ pub fn start(yaml: &str) -> Result<Server> {
 /// The binary is missing.
 pub fn launch(yaml: &str) -> Result<Launch> {
     let launch = Launch::serve(&binaries::broker()?, yaml)?;
-    Ok(launch.args(OTHERS).args(["--kafka-port", "0"]))
+    Ok(launch.args(OTHER_PORT_ARGS).args(["--kafka-port", "0"]))
 }
 
 /// Starts a three-node cluster. The Kafka and cluster ports are stable across restarts.
@@ -38,19 +38,19 @@ pub fn launch(yaml: &str) -> Result<Launch> {
 /// # Errors
 /// The binary is missing, or a node fails to start.
 pub fn start_cluster() -> Result<Vec<Server>> {
-    start_cluster_of(&binaries::broker()?)
+    start_cluster_binary(&binaries::broker()?)
 }
 
 /// Like [`start_cluster`], running the binary `program`.
 ///
 /// # Errors
 /// As for [`start_cluster`].
-pub fn start_cluster_of(program: &Path) -> Result<Vec<Server>> {
+pub fn start_cluster_binary(program: &Path) -> Result<Vec<Server>> {
     let base = free_base(&[0, 1, 2, 3, 4, 5])?;
     let peers: Vec<String> = (base..base + 3).map(|port| format!("127.0.0.1:{port}")).collect();
     let launch = |(peer, number): (&String, u16)| {
         Launch::serve(program, "")?
-            .args(OTHERS)
+            .args(OTHER_PORT_ARGS)
             .args(["--kafka-port", &(base + 3 + number).to_string()])
             .args(["--server-name", &format!("n{number}")])
             .args(["--cluster-listen", peer, "--cluster-peers", &peers.join(",")])
@@ -121,8 +121,8 @@ pub fn run(command: &mut Command, input: &str) -> Result<String> {
     stdin.write_all(input.as_bytes())?;
     drop(stdin);
     let output = child.wait_with_output()?;
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?}: {complaint}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?}: {stderr}");
     Ok(String::from_utf8(output.stdout)?)
 }
 
@@ -139,10 +139,10 @@ pub fn batch(producer: (i64, i32), values: &[&str]) -> Vec<u8> {
         ]
         .concat()
     });
-    batch_of(producer, &records.collect::<Vec<_>>())
+    encode_batch(producer, &records.collect::<Vec<_>>())
 }
 
-pub(crate) fn batch_of((producer, number): (i64, i32), records: &[Vec<u8>]) -> Vec<u8> {
+pub(crate) fn encode_batch((producer, base_sequence): (i64, i32), records: &[Vec<u8>]) -> Vec<u8> {
     let mut batch = vec![0; 21];
     batch[16] = 2;
     let count = records.len() as i32;
@@ -151,7 +151,7 @@ pub(crate) fn batch_of((producer, number): (i64, i32), records: &[Vec<u8>]) -> V
     batch.extend_from_slice(&[0; 16]);
     batch.extend_from_slice(&producer.to_be_bytes());
     batch.extend_from_slice(&[0, 0]);
-    batch.extend_from_slice(&number.to_be_bytes());
+    batch.extend_from_slice(&base_sequence.to_be_bytes());
     batch.extend_from_slice(&count.to_be_bytes());
     batch.extend(records.concat());
     let length = batch.len() as i32 - 12;
@@ -169,7 +169,7 @@ impl Client {
     /// # Errors
     /// The connection fails.
     pub fn open(server: &Server) -> Result<Self> {
-        Self::connect(address(server)?, PATIENCE)
+        Self::connect(address(server)?, WAIT_TIMEOUT)
     }
 
     pub(crate) fn connect(address: SocketAddr, timeout: Duration) -> Result<Self> {
@@ -191,12 +191,12 @@ impl Client {
         ]
         .concat();
         let length = (header.len() + message.len()) as i32;
-        self.raw(&[&length.to_be_bytes()[..], &header, message].concat())
+        self.send_raw(&[&length.to_be_bytes()[..], &header, message].concat())
     }
 
     /// # Errors
     /// The connection is closed.
-    pub fn raw(&mut self, bytes: &[u8]) -> Result<()> {
+    pub fn send_raw(&mut self, bytes: &[u8]) -> Result<()> {
         Ok(self.0.write_all(bytes)?)
     }
 
@@ -212,10 +212,10 @@ impl Client {
         message.extend_from_slice(&(batch.len() as i32).to_be_bytes());
         message.extend_from_slice(batch);
         self.send(0, 3, &message)?;
-        let answer = self.answer()?;
+        let response = self.read_response()?;
         // Skip the topic count, topic name, partition count and partition index.
-        let told = &answer[4 + 2 + topic.len() + 4 + 4..];
-        let (code, offset) = (told[..2].try_into()?, told[2..10].try_into()?);
+        let partition = &response[4 + 2 + topic.len() + 4 + 4..];
+        let (code, offset) = (partition[..2].try_into()?, partition[2..10].try_into()?);
         Ok((i16::from_be_bytes(code), i64::from_be_bytes(offset)))
     }
 
@@ -233,7 +233,7 @@ impl Client {
         message.extend_from_slice(&offset.to_be_bytes());
         message.extend_from_slice(&max_bytes.to_be_bytes());
         self.send(1, 4, &message)?;
-        Ok(self.answer()?.len())
+        Ok(self.read_response()?.len())
     }
 
     /// Returns the leader ID and leader epoch of a single-partition topic.
@@ -243,11 +243,15 @@ impl Client {
     pub fn leader(&mut self, topic: &str) -> Result<(i32, i32)> {
         let name = [&(topic.len() as i16).to_be_bytes(), topic.as_bytes()].concat();
         self.send(3, 7, &[&[0, 0, 0, 1], &name[..], &[0]].concat())?;
-        let answer = self.answer()?;
-        let at = answer.windows(name.len()).rposition(|part| part == name);
+        let response = self.read_response()?;
+        let at = response.windows(name.len()).rposition(|part| part == name);
         // Skip `is_internal`, the partition count, and the first partition's error code and index.
-        let told = at.and_then(|at| answer.get(at + name.len() + 1 + 4 + 2 + 4..)?.first_chunk::<8>());
-        let (leader, epoch) = told.context("no partition")?.split_at(4);
+        let partition = at.and_then(|at| {
+            response
+                .get(at + name.len() + 1 + 4 + 2 + 4..)?
+                .first_chunk::<8>()
+        });
+        let (leader, epoch) = partition.context("no partition")?.split_at(4);
         Ok((
             i32::from_be_bytes(leader.try_into()?),
             i32::from_be_bytes(epoch.try_into()?),
@@ -258,23 +262,23 @@ impl Client {
     ///
     /// # Errors
     /// No response arrives.
-    pub fn answer(&mut self) -> Result<Vec<u8>> {
+    pub fn read_response(&mut self) -> Result<Vec<u8>> {
         let mut length = [0; 4];
         self.0.read_exact(&mut length)?;
-        let mut answer = vec![0; i32::from_be_bytes(length) as usize];
-        self.0.read_exact(&mut answer)?;
+        let mut response = vec![0; i32::from_be_bytes(length) as usize];
+        self.0.read_exact(&mut response)?;
         ensure!(
-            answer.starts_with(&[0, 0, 0, 7]),
-            "{answer:?} is no answer to a request"
+            response.starts_with(&[0, 0, 0, 7]),
+            "{response:?} is no answer to a request"
         );
-        Ok(answer.split_off(4))
+        Ok(response.split_off(4))
     }
 
     /// Expects the broker to close the connection without sending more data.
     ///
     /// # Errors
     /// Data arrives, or the connection stays open.
-    pub fn end(&mut self) -> Result<()> {
+    pub fn expect_close(&mut self) -> Result<()> {
         match self.0.read(&mut [0; 100]) {
             Ok(0) => Ok(()),
             Err(error) if error.kind() == ErrorKind::ConnectionReset => Ok(()),

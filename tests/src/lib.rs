@@ -48,7 +48,7 @@ pub mod wire;
 /// Returns this package's directory. The run-time `CARGO_MANIFEST_DIR` takes precedence: checkouts that share a target directory
 /// share test binaries, which may have been compiled in another checkout.
 #[must_use]
-pub fn package_folder() -> std::path::PathBuf {
+pub fn package_dir() -> std::path::PathBuf {
     let running = std::env::var_os("CARGO_MANIFEST_DIR");
     running.map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), Into::into)
 }

@@ -43,8 +43,8 @@ impl Link {
         });
         let shared = Arc::clone(&link);
         tokio::spawn(async move {
-            while let Ok((near, _)) = listener.accept().await {
-                tokio::spawn(Arc::clone(&shared).forward(near, port));
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(Arc::clone(&shared).forward(client, port));
             }
         });
         Ok(link)
@@ -61,14 +61,15 @@ impl Link {
         self.carried.load(Relaxed)
     }
 
-    async fn forward(self: Arc<Self>, mut near: TcpStream, port: u16) -> Result<()> {
-        let mut far = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-        near.set_nodelay(true)?;
-        far.set_nodelay(true)?;
-        let ((mut from_near, mut to_near), (mut from_far, mut to_far)) = (near.split(), far.split());
+    async fn forward(self: Arc<Self>, mut client: TcpStream, port: u16) -> Result<()> {
+        let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
+            (client.split(), server.split());
         let limited = async {
             let mut buffer = vec![0; 16 << 10];
-            while let count @ 1.. = from_near.read(&mut buffer).await? {
+            while let count @ 1.. = from_client.read(&mut buffer).await? {
                 let rate = self.rate.load(Relaxed);
                 if rate != Self::UNLIMITED {
                     let mut due = self.due.lock().await;
@@ -77,13 +78,13 @@ impl Link {
                     sleep_until(*due).await;
                 }
                 self.carried.fetch_add(count as u64, Relaxed);
-                to_far.write_all(&buffer[..count]).await?;
+                to_server.write_all(&buffer[..count]).await?;
             }
             Ok(())
         };
         tokio::select! {
             result = limited => result,
-            _ = copy(&mut from_far, &mut to_near) => Ok(()),
+            _ = copy(&mut from_server, &mut to_client) => Ok(()),
         }
     }
 }

@@ -16,10 +16,10 @@ use crate::cluster::Cluster;
 use crate::jetstream::Api;
 use crate::{replica, watch};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time that a publisher waits for a PubAck before retrying.
-const ANSWER: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(10);
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Background publishers of one stream. They must be its only publishers.
 #[derive(Debug)]
@@ -56,9 +56,15 @@ impl Load {
         for publisher in 0..count {
             let context = connect(cluster).await?;
             let stop = Arc::clone(&stop);
-            let told = Sender::new(0);
-            counts.push(told.subscribe());
-            publishers.push(tokio::spawn(publish(context, stream, publisher, stop, told)));
+            let acked_count = Sender::new(0);
+            counts.push(acked_count.subscribe());
+            publishers.push(tokio::spawn(publish(
+                context,
+                stream,
+                publisher,
+                stop,
+                acked_count,
+            )));
         }
         Ok(Self {
             stream,
@@ -72,12 +78,12 @@ impl Load {
     ///
     /// # Errors
     /// A publisher makes no progress in time.
-    pub async fn until_served(&self) -> Result<()> {
+    pub async fn until_progress(&self) -> Result<()> {
         for (publisher, count) in self.counts.iter().enumerate() {
             let mut count = count.clone();
             // One message may already be in flight, so wait for two PubAcks.
             let enough = *count.borrow() + 2;
-            let served = timeout(PATIENCE, count.wait_for(|count| *count >= enough)).await;
+            let served = timeout(PROGRESS_TIMEOUT, count.wait_for(|count| *count >= enough)).await;
             served.with_context(|| format!("{}'s publisher {publisher} is not served", self.stream))??;
         }
         Ok(())
@@ -174,7 +180,7 @@ async fn publish(
     stream: &str,
     publisher: usize,
     stop: Arc<AtomicBool>,
-    told: Sender<u64>,
+    acked_count: Sender<u64>,
 ) -> Result<Published> {
     let mut published = Published::default();
     let mut last = Instant::now();
@@ -184,7 +190,7 @@ async fn publish(
         }
         let sequence = until_acknowledged(&context, stream, publisher, number).await?;
         published.sequences.insert(number, sequence);
-        told.send_replace(number + 1);
+        acked_count.send_replace(number + 1);
         published.longest_gap = published.longest_gap.max(last.elapsed());
         last = Instant::now();
     }
@@ -192,23 +198,23 @@ async fn publish(
 }
 
 async fn until_acknowledged(context: &Context, stream: &str, publisher: usize, number: u64) -> Result<u64> {
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + PROGRESS_TIMEOUT;
     loop {
-        let error = match timeout(ANSWER, one(context, stream, publisher, number)).await {
+        let error = match timeout(ACK_TIMEOUT, publish_once(context, stream, publisher, number)).await {
             Ok(Ok(sequence)) => return Ok(sequence),
             Ok(Err(error)) => {
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
                 error
             }
             Err(error) => error.into(),
         };
-        if Instant::now() > until {
+        if Instant::now() > deadline {
             return Err(error.context(format!("{publisher}'s {number} is not acknowledged by {stream}")));
         }
     }
 }
 
-async fn one(context: &Context, stream: &str, publisher: usize, number: u64) -> Result<u64> {
+async fn publish_once(context: &Context, stream: &str, publisher: usize, number: u64) -> Result<u64> {
     let mut headers = HeaderMap::new();
     headers.insert("Nats-Msg-Id", format!("{publisher}-{number}"));
     let payload = format!("{publisher} {number}").into();
@@ -221,18 +227,18 @@ async fn one(context: &Context, stream: &str, publisher: usize, number: u64) -> 
 ///
 /// # Errors
 /// The wait times out.
-pub async fn until_well(cluster: &Cluster, number: usize) -> Result<()> {
+pub async fn until_healthy(cluster: &Cluster, number: usize) -> Result<()> {
     let address = cluster.node(number).nats_address()?.to_string();
-    let knows = |node| {
+    let advertises = |node| {
         let varz = watch::json(cluster.node(node), "/varz").unwrap_or_default();
         let urls = varz["connect_urls"].as_array();
         urls.is_some_and(|urls| urls.iter().any(|url| *url == address))
     };
-    let looking = async {
-        while watch::json(cluster.node(number), "/healthz").is_err() || !(0..cluster.len()).all(knows) {
-            sleep(PAUSE).await;
+    let polling = async {
+        while watch::json(cluster.node(number), "/healthz").is_err() || !(0..cluster.len()).all(advertises) {
+            sleep(RETRY_DELAY).await;
         }
     };
-    let looked = timeout(PATIENCE, looking).await;
-    looked.with_context(|| format!("n{number} does not become well"))
+    let result = timeout(PROGRESS_TIMEOUT, polling).await;
+    result.with_context(|| format!("n{number} does not become well"))
 }

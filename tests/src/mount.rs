@@ -11,20 +11,20 @@ use rustix::fs::FallocateFlags;
 pub struct Mount(PathBuf);
 
 impl Mount {
-    pub fn new(folder: &Path, mib: u64) -> Result<Mount> {
-        Self::with(folder, &format!("size={mib}m"))
+    pub fn new(dir: &Path, mib: u64) -> Result<Mount> {
+        Self::with_options(dir, &format!("size={mib}m"))
     }
 
     /// Mounts a tmpfs with the given mount options.
-    pub fn with(folder: &Path, options: &str) -> Result<Mount> {
-        let at = folder.join("store");
-        std::fs::create_dir_all(&at)?;
+    pub fn with_options(dir: &Path, options: &str) -> Result<Mount> {
+        let mount_point = dir.join("store");
+        std::fs::create_dir_all(&mount_point)?;
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", options, "tmpfs"])
-            .arg(&at)
+            .arg(&mount_point)
             .status()?;
         ensure!(status.success(), "mount: {status}");
-        Ok(Mount(at))
+        Ok(Mount(mount_point))
     }
 
     pub fn free(&self) -> Result<u64> {
@@ -75,10 +75,10 @@ impl Mount {
 impl Mount {
     /// Creates empty files until the file system runs out of inodes.
     pub fn fill_with_files(&self) -> Result<()> {
-        let folder = self.0.join("fillers");
-        std::fs::create_dir(&folder)?;
+        let dir = self.0.join("fillers");
+        std::fs::create_dir(&dir)?;
         for number in 0.. {
-            match std::fs::File::create(folder.join(number.to_string())) {
+            match std::fs::File::create(dir.join(number.to_string())) {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::StorageFull => break,
                 Err(error) => return Err(error.into()),

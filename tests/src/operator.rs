@@ -24,19 +24,19 @@ pub const CONFIG: &str = "accounts {\n\
     A { jetstream: enabled, users: [{user: a, password: a}] }\n\
 }\nno_auth_user: a\n";
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const CONDITION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Delay between attempts in [`until`].
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time to wait for a PubAck before retrying with the same message ID.
-const PUBLISH: Duration = Duration::from_secs(3);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3);
 
 async fn start(program: &Path, nodes: usize) -> Result<Cluster> {
-    let cluster = Cluster::start_of(program, nodes, CONFIG).await?;
+    let cluster = Cluster::start_binary(program, nodes, CONFIG).await?;
     let config = json!({"subjects": ["s.>"], "num_replicas": 3, "allow_direct": true});
     let created = cluster.create_stream(0, "s", config).await;
-    created.map_err(|error| cluster.explain(error))?;
+    created.map_err(|error| cluster.attach_logs(error))?;
     Ok(cluster)
 }
 
@@ -45,14 +45,14 @@ async fn start(program: &Path, nodes: usize) -> Result<Cluster> {
 /// # Errors
 /// Startup or the test fails; the error includes the logs of all nodes.
 pub async fn run(nodes: usize, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
-    run_of(&binaries::broker()?, nodes, test).await
+    run_binary(&binaries::broker()?, nodes, test).await
 }
 
 /// Like [`run`], with nodes that run the binary `program`.
 ///
 /// # Errors
 /// Startup or the test fails.
-pub async fn run_of(
+pub async fn run_binary(
     program: &Path,
     nodes: usize,
     test: impl AsyncFnOnce(&mut Cluster) -> Result<()>,
@@ -60,9 +60,9 @@ pub async fn run_of(
     let mut cluster = start(program, nodes).await?;
     // A cluster bootstraps with its first nodes as voters, and tolerates no failure until more are promoted.
     let voting = until_voting(&cluster).await;
-    voting.map_err(|error| cluster.explain(error))?;
+    voting.map_err(|error| cluster.attach_logs(error))?;
     let tested = test(&mut cluster).await;
-    tested.map_err(|error| cluster.explain(error))
+    tested.map_err(|error| cluster.attach_logs(error))
 }
 
 /// Waits until the metadata group has three active voters.
@@ -85,20 +85,20 @@ pub async fn until_voting(cluster: &Cluster) -> Result<()> {
 ///
 /// # Errors
 /// The wait times out; the error includes the last error of `poll`.
-pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
+pub async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
     let mut last = String::new();
-    let looking = async {
+    let polling = async {
         loop {
-            match look().await {
+            match poll().await {
                 Ok(Some(found)) => return found,
                 Ok(None) => {}
                 Err(error) => last = format!("{error:#}"),
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let looked = timeout(PATIENCE, looking).await;
-    looked.map_err(|_| anyhow::anyhow!("waited in vain until {what}: {last}"))
+    let result = timeout(CONDITION_TIMEOUT, polling).await;
+    result.map_err(|_| anyhow::anyhow!("waited in vain until {what}: {last}"))
 }
 
 /// Builds a `mainstem cluster` command addressed to node `at`.
@@ -118,7 +118,7 @@ fn command(cluster: &Cluster, at: usize, args: &[&str]) -> Result<Command> {
 ///
 /// # Errors
 /// The command fails.
-pub fn ordered(cluster: &Cluster, at: usize, args: &[&str]) -> Result<()> {
+pub fn run_command(cluster: &Cluster, at: usize, args: &[&str]) -> Result<()> {
     let output = command(cluster, at, args)?.output()?;
     ensure!(output.status.success(), "{args:?}: {output:?}");
     Ok(())
@@ -130,39 +130,39 @@ pub fn ordered(cluster: &Cluster, at: usize, args: &[&str]) -> Result<()> {
 /// The command succeeds, or prints another reason.
 pub fn refused(cluster: &Cluster, at: usize, args: &[&str], why: &str) -> Result<()> {
     let output = command(cluster, at, args)?.output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(
-        !output.status.success() && said.contains(why),
+        !output.status.success() && stderr.contains(why),
         "{args:?}: {output:?}"
     );
     Ok(())
 }
 
 /// A long-running `mainstem cluster` command, killed on drop.
-pub struct Waiting {
+pub struct RunningCommand {
     child: Child,
-    said: Lines<BufReader<ChildStderr>>,
+    stderr: Lines<BufReader<ChildStderr>>,
 }
 
-impl Waiting {
+impl RunningCommand {
     /// Spawns the command against node `at`.
     ///
     /// # Errors
     /// The process fails to start.
     pub fn start(cluster: &Cluster, at: usize, args: &[&str]) -> Result<Self> {
         let mut child = command(cluster, at, args)?.stderr(Stdio::piped()).spawn()?;
-        let said = child.stderr.take().context("what it says")?;
-        let said = BufReader::new(said).lines();
-        Ok(Self { child, said })
+        let stderr = child.stderr.take().context("what it says")?;
+        let stderr = BufReader::new(stderr).lines();
+        Ok(Self { child, stderr })
     }
 
     /// Waits until the command prints `what` to stderr.
     ///
     /// # Errors
     /// The command exits first.
-    pub fn says(&mut self, what: &str) -> Result<()> {
+    pub fn await_output(&mut self, what: &str) -> Result<()> {
         let mut all = String::new();
-        for line in &mut self.said {
+        for line in &mut self.stderr {
             all.push_str(&line?);
             if all.contains(what) {
                 return Ok(());
@@ -175,15 +175,15 @@ impl Waiting {
     ///
     /// # Errors
     /// The command fails.
-    pub fn done(mut self) -> Result<()> {
-        let said: Vec<String> = self.said.by_ref().collect::<std::io::Result<_>>()?;
+    pub fn finish(mut self) -> Result<()> {
+        let stderr: Vec<String> = self.stderr.by_ref().collect::<std::io::Result<_>>()?;
         let status = self.child.wait()?;
-        ensure!(status.success(), "{status}: {said:?}");
+        ensure!(status.success(), "{status}: {stderr:?}");
         Ok(())
     }
 }
 
-impl Drop for Waiting {
+impl Drop for RunningCommand {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.child.kill();
@@ -202,7 +202,7 @@ pub fn status(cluster: &Cluster, at: usize) -> Result<Value> {
 }
 
 /// Consecutive status checks that must pass, because a leader's view of a replica may predate that replica's restart.
-const LOOKS: usize = 2;
+const REQUIRED_PASSES: usize = 2;
 
 /// Waits until every replicated data group has a leader and exactly `nodes` as its replicas, all online and caught up.
 ///
@@ -210,11 +210,11 @@ const LOOKS: usize = 2;
 /// The wait times out.
 pub async fn until_spread(cluster: &Cluster, at: usize, nodes: &[&str]) -> Result<()> {
     let what = format!("all groups are on {nodes:?}");
-    let mut looks = 0;
+    let mut passes = 0;
     until(&what, async || {
-        let looked = status(cluster, at).and_then(|status| check_spread(&status, nodes));
-        looks = if looked.is_ok() { looks + 1 } else { 0 };
-        looked.map(|()| (looks == LOOKS).then_some(()))
+        let result = status(cluster, at).and_then(|status| check_spread(&status, nodes));
+        passes = if result.is_ok() { passes + 1 } else { 0 };
+        result.map(|()| (passes == REQUIRED_PASSES).then_some(()))
     })
     .await
 }
@@ -234,9 +234,9 @@ fn check_spread(status: &Value, nodes: &[&str]) -> Result<()> {
             .filter_map(|replica| replica["node"].as_str())
             .collect();
         // A node that rejoined empty has its predecessor's name, whose replica last reported no lag. So also require `online`.
-        let is_whole = |replica: &Value| replica["online"] == true && replica["lag"] == 0;
+        let is_caught_up = |replica: &Value| replica["online"] == true && replica["lag"] == 0;
         ensure!(
-            names == nodes && replicas.iter().all(is_whole) && group["leader"].is_string(),
+            names == nodes && replicas.iter().all(is_caught_up) && group["leader"].is_string(),
             "{group}"
         );
     }
@@ -250,7 +250,7 @@ fn check_spread(status: &Value, nodes: &[&str]) -> Result<()> {
 /// The node is unreachable.
 pub async fn context(cluster: &Cluster, at: usize) -> Result<Context> {
     let url = cluster.urls()?.swap_remove(at);
-    let options = ConnectOptions::new().request_timeout(Some(PUBLISH));
+    let options = ConnectOptions::new().request_timeout(Some(PUBLISH_TIMEOUT));
     Ok(jetstream::new(options.connect(url).await?))
 }
 
@@ -268,11 +268,11 @@ impl Publisher {
     pub async fn start(cluster: &Cluster, at: usize, name: &'static str) -> Result<Self> {
         let context = context(cluster, at).await?;
         let stop = Arc::new(AtomicBool::new(false));
-        let told = Arc::clone(&stop);
+        let stopped = Arc::clone(&stop);
         let task = tokio::spawn(async move {
             let mut acknowledged = BTreeMap::new();
             let mut number = 0_u64;
-            while !told.load(Ordering::Relaxed) {
+            while !stopped.load(Ordering::Relaxed) {
                 let payload = format!("{name}-{number}");
                 let mut headers = HeaderMap::new();
                 headers.insert("Nats-Msg-Id", payload.as_str());
@@ -281,7 +281,7 @@ impl Publisher {
                     let sent = context.publish_with_headers(subject, headers, payload.clone().into());
                     anyhow::Ok(sent.await?.await?.sequence)
                 };
-                if let Ok(Ok(sequence)) = timeout(PUBLISH, publishing).await {
+                if let Ok(Ok(sequence)) = timeout(PUBLISH_TIMEOUT, publishing).await {
                     acknowledged.insert(sequence, payload);
                     number += 1;
                 }

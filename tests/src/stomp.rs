@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::binaries;
 use crate::cluster::free_base;
-use crate::server::{Launch, PATIENCE, Server};
+use crate::server::{Launch, Server, WAIT_TIMEOUT};
 
 /// Starts a broker with STOMP and STOMP over WebSocket on free ports; `yaml` is its configuration file.
 ///
@@ -28,14 +28,14 @@ pub fn start(yaml: &str) -> Result<Server> {
 /// # Errors
 /// The binary is missing, or a node fails to start.
 pub fn start_cluster() -> Result<Vec<Server>> {
-    start_cluster_of(&binaries::broker()?)
+    start_cluster_binary(&binaries::broker()?)
 }
 
 /// Like [`start_cluster`], running the binary `program`.
 ///
 /// # Errors
 /// As for [`start_cluster`].
-pub fn start_cluster_of(program: &Path) -> Result<Vec<Server>> {
+pub fn start_cluster_binary(program: &Path) -> Result<Vec<Server>> {
     start_cluster_with(program, "")
 }
 
@@ -88,7 +88,7 @@ impl Frame {
     /// Returns the first value of a header, or an empty string if it is missing.
     #[must_use]
     pub fn header(&self, name: &str) -> &str {
-        let found = self.headers.iter().find(|(of, _)| of == name);
+        let found = self.headers.iter().find(|(key, _)| key == name);
         found.map_or("", |(_, value)| value)
     }
 }
@@ -109,7 +109,7 @@ impl Client {
     /// The connection fails.
     pub fn open(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(Self {
             stream: BufReader::new(stream),
@@ -123,12 +123,12 @@ impl Client {
     /// # Errors
     /// The server does not respond with CONNECTED.
     pub fn connect(address: SocketAddr) -> Result<Self> {
-        Self::connect_within(address, PATIENCE)
+        Self::connect_within(address, WAIT_TIMEOUT)
     }
 
     /// Returns the number of unread messages that arrived while waiting for a receipt.
     #[must_use]
-    pub fn waiting(&self) -> usize {
+    pub fn buffered_count(&self) -> usize {
         self.messages.len()
     }
 
@@ -136,9 +136,9 @@ impl Client {
     ///
     /// # Errors
     /// The server does not respond with CONNECTED.
-    pub fn connect_within(address: SocketAddr, patience: Duration) -> Result<Self> {
+    pub fn connect_within(address: SocketAddr, timeout: Duration) -> Result<Self> {
         let mut client = Self::open(address)?;
-        client.set_timeout(patience)?;
+        client.set_timeout(timeout)?;
         client.send("CONNECT", &[("accept-version", "1.2"), ("host", "/")], "")?;
         let frame = client.frame()?;
         ensure!(frame.command == "CONNECTED", "{frame:?}");
@@ -159,14 +159,14 @@ impl Client {
             frame.push_str(&format!("{name}:{value}\n"));
         }
         frame.push_str(&format!("\n{body}\0"));
-        self.raw(frame.as_bytes())
+        self.send_raw(frame.as_bytes())
     }
 
     /// Sends arbitrary bytes.
     ///
     /// # Errors
     /// The connection is closed.
-    pub fn raw(&mut self, bytes: &[u8]) -> Result<()> {
+    pub fn send_raw(&mut self, bytes: &[u8]) -> Result<()> {
         Ok(self.stream.get_mut().write_all(bytes)?)
     }
 
@@ -174,7 +174,7 @@ impl Client {
     ///
     /// # Errors
     /// Another frame arrives, or the read times out.
-    pub fn ask(&mut self, command: &str, headers: &[(&str, &str)], body: &str) -> Result<()> {
+    pub fn send_with_receipt(&mut self, command: &str, headers: &[(&str, &str)], body: &str) -> Result<()> {
         self.receipts += 1;
         let receipt = format!("r{}", self.receipts);
         self.send(command, &[headers, &[("receipt", &receipt)]].concat(), body)?;
@@ -248,7 +248,7 @@ impl Client {
     pub fn error(&mut self) -> Result<Frame> {
         let frame = self.frame()?;
         ensure!(frame.command == "ERROR", "{frame:?}");
-        self.end()?;
+        self.expect_close()?;
         Ok(frame)
     }
 
@@ -256,7 +256,7 @@ impl Client {
     ///
     /// # Errors
     /// Anything but heart-beats arrives first.
-    pub fn end(&mut self) -> Result<()> {
+    pub fn expect_close(&mut self) -> Result<()> {
         let mut rest = Vec::new();
         self.stream.read_to_end(&mut rest)?;
         ensure!(
@@ -271,11 +271,11 @@ impl Client {
     /// Data arrives or the connection closes within `time`.
     pub fn stays_silent(&mut self, time: Duration) -> Result<()> {
         self.stream.get_ref().set_read_timeout(Some(time))?;
-        let came = self.stream.fill_buf().map(|bytes| bytes.len());
-        self.stream.get_ref().set_read_timeout(Some(PATIENCE))?;
-        match came {
+        let received = self.stream.fill_buf().map(|bytes| bytes.len());
+        self.stream.get_ref().set_read_timeout(Some(WAIT_TIMEOUT))?;
+        match received {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
-            came => bail!("{came:?} came"),
+            received => bail!("{received:?} came"),
         }
     }
 
@@ -283,9 +283,15 @@ impl Client {
     ///
     /// # Errors
     /// The broker refuses the subscription.
-    pub fn subscribe(&mut self, id: &str, destination: &str, ack: &str, more: &[(&str, &str)]) -> Result<()> {
+    pub fn subscribe(
+        &mut self,
+        id: &str,
+        destination: &str,
+        ack: &str,
+        extra_headers: &[(&str, &str)],
+    ) -> Result<()> {
         let headers = [("id", id), ("destination", destination), ("ack", ack)];
-        self.ask("SUBSCRIBE", &[&headers[..], more].concat(), "")
+        self.send_with_receipt("SUBSCRIBE", &[&headers[..], extra_headers].concat(), "")
     }
 
     /// Sends `body` to a destination and waits for the receipt.
@@ -293,6 +299,6 @@ impl Client {
     /// # Errors
     /// The broker refuses the message.
     pub fn put(&mut self, destination: &str, body: &str) -> Result<()> {
-        self.ask("SEND", &[("destination", destination)], body)
+        self.send_with_receipt("SEND", &[("destination", destination)], body)
     }
 }

@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::binaries;
-use crate::server::{Launch, PATIENCE, Server};
+use crate::server::{Launch, Server, WAIT_TIMEOUT};
 
 /// Delay between polls while waiting for a condition.
-pub const ASK_INTERVAL: Duration = Duration::from_millis(10);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts the broker under test in nats-server mode, with `config` and monitoring enabled.
 ///
@@ -46,14 +46,14 @@ pub fn text(server: &Server, path: &str) -> Result<String> {
         .address("monitoring")
         .or_else(|_| server.logged_address("http monitor on "))?;
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("an answer has a head")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("an answer has a head")?;
     ensure!(
         head.lines().next().is_some_and(|line| line.contains("200 OK")),
-        "{path}: {answer}"
+        "{path}: {response}"
     );
     Ok(body.to_owned())
 }
@@ -62,7 +62,7 @@ pub fn text(server: &Server, path: &str) -> Result<String> {
 ///
 /// # Errors
 /// The document has no such field.
-pub fn figure(server: &Server, path: &str, name: &str) -> Result<u64> {
+pub fn read_stat(server: &Server, path: &str, name: &str) -> Result<u64> {
     let document = json(server, path)?;
     document[name]
         .as_u64()
@@ -74,14 +74,14 @@ pub fn figure(server: &Server, path: &str, name: &str) -> Result<u64> {
 /// # Errors
 /// [`WAIT_TIMEOUT`] elapses first; the error includes the last document.
 pub async fn until(server: &Server, path: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let document = json(server, path)?;
         if holds(&document) {
             return Ok(document);
         }
         ensure!(Instant::now() < deadline, "{path} stays {document}");
-        tokio::time::sleep(ASK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -90,16 +90,19 @@ pub async fn until(server: &Server, path: &str, holds: impl Fn(&Value) -> bool) 
 /// # Errors
 /// [`WAIT_TIMEOUT`] elapses first; the error lists the lines with the same metric name.
 pub async fn until_metric(server: &Server, line: &str) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let name = line.split([' ', '{']).next().unwrap_or_default();
     loop {
         let metrics = text(server, "/metrics")?;
-        if metrics.lines().any(|one| one == line) {
+        if metrics.lines().any(|candidate| candidate == line) {
             return Ok(());
         }
-        let alike: Vec<&str> = metrics.lines().filter(|one| one.starts_with(name)).collect();
-        ensure!(Instant::now() < deadline, "no {line}, but {alike:?}");
-        tokio::time::sleep(ASK_INTERVAL).await;
+        let same_metric: Vec<&str> = metrics
+            .lines()
+            .filter(|candidate| candidate.starts_with(name))
+            .collect();
+        ensure!(Instant::now() < deadline, "no {line}, but {same_metric:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -107,7 +110,7 @@ pub async fn until_metric(server: &Server, line: &str) -> Result<()> {
 ///
 /// # Errors
 /// Connections or subscriptions remain after [`WAIT_TIMEOUT`].
-pub async fn until_deserted(server: &Server, subscriptions_before: u64) -> Result<()> {
+pub async fn until_no_clients(server: &Server, subscriptions_before: u64) -> Result<()> {
     until(server, "/varz", |varz| varz["connections"] == 0).await?;
     until(server, "/subsz", |subsz| {
         subsz["num_subscriptions"] == subscriptions_before
@@ -120,15 +123,15 @@ pub async fn until_deserted(server: &Server, subscriptions_before: u64) -> Resul
 ///
 /// # Errors
 /// More are still open after [`WAIT_TIMEOUT`].
-pub async fn until_open_files(server: &Server, most: usize) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+pub async fn until_open_files(server: &Server, max: usize) -> Result<()> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let open = open_files(server)?;
-        if open <= most {
+        if open <= max {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "{open} open files");
-        tokio::time::sleep(ASK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

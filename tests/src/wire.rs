@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// Limit for reading or writing one frame; about a thousand times what a healthy broker needs.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A frame from the server. PINGs are answered automatically and never returned.
 #[derive(Clone, Debug, PartialEq)]
@@ -92,7 +92,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     /// The server refuses the login.
     pub async fn connect(&mut self, fields: &str) -> Result<Value> {
         let info = self.info().await?;
-        self.hello(fields).await?;
+        self.send_connect(fields).await?;
         Ok(info)
     }
 
@@ -100,7 +100,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     ///
     /// # Errors
     /// The server refuses the login.
-    pub async fn hello(&mut self, fields: &str) -> Result<()> {
+    pub async fn send_connect(&mut self, fields: &str) -> Result<()> {
         let comma = if fields.is_empty() { "" } else { "," };
         let line = format!(
             "CONNECT {{\"verbose\":false,\"pedantic\":false,\"protocol\":1,\"headers\":true,\"no_responders\":true{comma}{fields}}}\r\n"
@@ -113,7 +113,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     /// # Errors
     /// The connection is closed.
     pub async fn send(&mut self, bytes: impl AsRef<[u8]>) -> Result<()> {
-        timeout(PATIENCE, self.writer.write_all(bytes.as_ref()))
+        timeout(WAIT_TIMEOUT, self.writer.write_all(bytes.as_ref()))
             .await
             .context("the server does not read")??;
         Ok(self.writer.flush().await?)
@@ -130,7 +130,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     /// # Errors
     /// The connection is closed.
     pub async fn publish(&mut self, subject: &str, payload: impl AsRef<[u8]>) -> Result<()> {
-        self.send(publication(subject, payload)).await
+        self.send(encode_publish(subject, payload)).await
     }
 
     /// Reads the next frame, which must be INFO.
@@ -179,7 +179,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     ///
     /// # Errors
     /// A frame is malformed, or the connection stays open.
-    pub async fn end(&mut self) -> Result<Vec<String>> {
+    pub async fn await_close(&mut self) -> Result<Vec<String>> {
         let mut errors = Vec::new();
         while let Some(frame) = self.next().await? {
             if let Frame::Error(text) = frame {
@@ -200,7 +200,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
     /// # Errors
     /// Nothing arrives within [`WAIT_TIMEOUT`], or the frame is malformed.
     pub async fn next(&mut self) -> Result<Option<Frame>> {
-        timeout(PATIENCE, self.read_frame())
+        timeout(WAIT_TIMEOUT, self.read_frame())
             .await
             .context("the server says nothing")?
     }
@@ -212,7 +212,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
                 Ok(0) => return Ok(None),
                 Ok(_) if line.ends_with(b"\r\n") => {}
                 Ok(_) => bail!("the connection ended within a line"),
-                Err(error) if is_end(error.kind()) => return Ok(None),
+                Err(error) if is_closed(error.kind()) => return Ok(None),
                 Err(error) => return Err(error.into()),
             }
             let line = String::from_utf8(line)?;
@@ -222,8 +222,8 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
                 "+OK" => Frame::Ok,
                 "PONG" => Frame::Pong,
                 "-ERR" => Frame::Error(rest.trim_matches('\'').to_owned()),
-                "MSG" => Frame::Message(self.body(rest, false).await?),
-                "HMSG" => Frame::Message(self.body(rest, true).await?),
+                "MSG" => Frame::Message(self.read_message(rest, false).await?),
+                "HMSG" => Frame::Message(self.read_message(rest, true).await?),
                 "PING" => {
                     self.writer.write_all(b"PONG\r\n").await?;
                     self.writer.flush().await?;
@@ -234,7 +234,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
         }
     }
 
-    async fn body(&mut self, arguments: &str, has_headers: bool) -> Result<Message> {
+    async fn read_message(&mut self, arguments: &str, has_headers: bool) -> Result<Message> {
         let mut words: Vec<&str> = arguments.split(' ').collect();
         let size: usize = words.pop().context("a size")?.parse()?;
         let header_len: usize = match has_headers {
@@ -258,7 +258,7 @@ impl<S: AsyncRead + AsyncWrite> Wire<S> {
 }
 
 /// Encodes a PUB command.
-pub fn publication(subject: &str, payload: impl AsRef<[u8]>) -> Vec<u8> {
+pub fn encode_publish(subject: &str, payload: impl AsRef<[u8]>) -> Vec<u8> {
     let payload = payload.as_ref();
     let mut bytes = format!("PUB {subject} {}\r\n", payload.len()).into_bytes();
     bytes.extend_from_slice(payload);
@@ -266,7 +266,7 @@ pub fn publication(subject: &str, payload: impl AsRef<[u8]>) -> Vec<u8> {
     bytes
 }
 
-fn is_end(kind: ErrorKind) -> bool {
+fn is_closed(kind: ErrorKind) -> bool {
     // A server that closes with unread input resets the connection. A TLS close without `close_notify` also counts as a normal
     // close.
     matches!(

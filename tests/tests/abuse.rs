@@ -8,8 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::server::Launch;
-use mainstem_tests::watch::{figure, memory, open_files, start, until, until_deserted, until_open_files};
-use mainstem_tests::wire::{Frame, Wire, publication};
+use mainstem_tests::watch::{
+    memory, open_files, read_stat, start, until, until_no_clients, until_open_files,
+};
+use mainstem_tests::wire::{Frame, Wire, encode_publish};
 use mainstem_tests::{binaries, faultfs};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -18,24 +20,24 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 /// Number of subscriptions that the flooding client creates.
-const FLOOD: u64 = 100_000;
+const FLOOD_SUBSCRIPTIONS: u64 = 100_000;
 
 /// Runs request-reply rounds between two clients until `stop` is set. Returns the number of rounds.
-async fn talk(address: SocketAddr, fields: &'static str, stop: Arc<AtomicBool>) -> Result<u64> {
-    let mut asking = Wire::login(address, fields).await?;
-    let mut answering = Wire::login(address, fields).await?;
-    asking.send("SUB answers 1\r\n").await?;
-    asking.round_trip().await?;
-    answering.send("SUB questions 1\r\n").await?;
-    answering.round_trip().await?;
+async fn ping_pong(address: SocketAddr, fields: &'static str, stop: Arc<AtomicBool>) -> Result<u64> {
+    let mut requester = Wire::login(address, fields).await?;
+    let mut responder = Wire::login(address, fields).await?;
+    requester.send("SUB answers 1\r\n").await?;
+    requester.round_trip().await?;
+    responder.send("SUB questions 1\r\n").await?;
+    responder.round_trip().await?;
     let mut rounds = 0;
     while !stop.load(Ordering::Relaxed) || rounds == 0 {
         let text = rounds.to_string();
-        asking.publish("questions", &text).await?;
-        let question = answering.message().await?;
-        answering.publish("answers", &question.payload).await?;
+        requester.publish("questions", &text).await?;
+        let request = responder.message().await?;
+        responder.publish("answers", &request.payload).await?;
         ensure!(
-            asking.message().await?.payload == text.as_bytes(),
+            requester.message().await?.payload == text.as_bytes(),
             "another answer"
         );
         rounds += 1;
@@ -46,11 +48,11 @@ async fn talk(address: SocketAddr, fields: &'static str, stop: Arc<AtomicBool>) 
 async fn flood(subject: impl Fn(u64) -> String) -> Result<()> {
     let server = start("")?;
     let address = server.nats_address()?;
-    let before = figure(&server, "/subsz", "num_subscriptions")?;
+    let before = read_stat(&server, "/subsz", "num_subscriptions")?;
     let mut flooding = Wire::login(address, "").await?;
     let stop = Arc::new(AtomicBool::new(false));
-    let talking = tokio::spawn(talk(address, "", Arc::clone(&stop)));
-    let lines: Vec<u8> = (0..FLOOD)
+    let background = tokio::spawn(ping_pong(address, "", Arc::clone(&stop)));
+    let lines: Vec<u8> = (0..FLOOD_SUBSCRIPTIONS)
         .flat_map(|number| format!("SUB {} {number}\r\n", subject(number)).into_bytes())
         .collect();
     flooding.send(lines).await?;
@@ -59,7 +61,7 @@ async fn flood(subject: impl Fn(u64) -> String) -> Result<()> {
     until(&server, "/subsz", |subsz| {
         subsz["num_subscriptions"]
             .as_u64()
-            .is_some_and(|count| count >= before + FLOOD)
+            .is_some_and(|count| count >= before + FLOOD_SUBSCRIPTIONS)
     })
     .await?;
     drop(flooding);
@@ -70,8 +72,8 @@ async fn flood(subject: impl Fn(u64) -> String) -> Result<()> {
     })
     .await?;
     stop.store(true, Ordering::Relaxed);
-    ensure!(talking.await?? > 0, "nobody could talk");
-    until_deserted(&server, before).await
+    ensure!(background.await?? > 0, "nobody could talk");
+    until_no_clients(&server, before).await
 }
 
 #[tokio::test]
@@ -109,33 +111,36 @@ async fn subscriptions_of_one_connection_are_bounded() -> Result<()> {
 
 /// Closing a socket with unread input resets it, so a client that is still sending could miss the error.
 #[tokio::test]
-async fn who_is_refused_in_the_middle_of_a_payload_reads_why() -> Result<()> {
+async fn a_client_refused_mid_payload_receives_the_error() -> Result<()> {
     let server = start("max_payload: 1000")?;
     let mut stream = TcpStream::connect(server.nats_address()?).await?;
     stream.write_all(b"CONNECT {}\r\nPUB a 1000000\r\n").await?;
     // Wait until the server has sent the error and started closing the connection.
     until(&server, "/connz", |connz| connz["num_connections"] == 0).await?;
     stream.write_all(&vec![b'x'; 1_000_000]).await?;
-    let mut said = String::new();
-    stream.read_to_string(&mut said).await?;
-    ensure!(said.ends_with("-ERR 'Maximum Payload Violation'\r\n"), "{said}");
+    let mut received = String::new();
+    stream.read_to_string(&mut received).await?;
+    ensure!(
+        received.ends_with("-ERR 'Maximum Payload Violation'\r\n"),
+        "{received}"
+    );
     Ok(())
 }
 
-const GUARDED: &str = "authorization { user: u, password: p, timeout: 2 }";
+const SHORT_AUTH_TIMEOUT: &str = "authorization { user: u, password: p, timeout: 2 }";
 /// Like `SHORT_AUTH_TIMEOUT`, but long enough that a slow login never times out.
-const PATIENT: &str = "authorization { user: u, password: p, timeout: 60 }";
+const LONG_AUTH_TIMEOUT: &str = "authorization { user: u, password: p, timeout: 60 }";
 const USER: &str = r#""user":"u","pass":"p""#;
 
 /// Idle clients open as many connections as they can. Further clients get an error, and the descriptors reserved for storage
 /// stay available.
 #[tokio::test]
-async fn open_files_are_kept_back_for_the_store() -> Result<()> {
+async fn file_descriptors_are_reserved_for_storage() -> Result<()> {
     const FILES: usize = 300;
     // Resolve symbolic links: under the name `nats-server`, the binary would not take the `nats-server` subcommand.
     let broker = std::fs::canonicalize(binaries::broker()?)?;
     let launch = Launch::program(Path::new("/bin/sh"), "Server is ready")?;
-    let store = launch.folder().join("store");
+    let store = launch.dir().join("store");
     let server = launch
         .arg("-c")
         .arg(format!("ulimit -Sn 100; ulimit -Hn {FILES}; exec \"$0\" \"$@\""))
@@ -154,12 +159,12 @@ async fn open_files_are_kept_back_for_the_store() -> Result<()> {
         ensure!(idle.len() < FILES, "nobody is refused");
         let mut wire = Wire::open(server.nats_address()?).await?;
         wire.info().await?;
-        match wire.hello("").await {
+        match wire.send_connect("").await {
             Ok(()) => idle.push(wire),
             Err(_) => {
                 let mut refused = Wire::open(server.nats_address()?).await?;
                 refused.info().await?;
-                break refused.end().await?;
+                break refused.await_close().await?;
             }
         }
     };
@@ -180,8 +185,8 @@ async fn until_accepted(address: SocketAddr) -> Result<()> {
 }
 
 #[tokio::test]
-async fn who_never_sends_connect_is_cut_after_the_auth_timeout() -> Result<()> {
-    let server = start(GUARDED)?;
+async fn a_client_without_connect_is_closed_after_the_auth_timeout() -> Result<()> {
+    let server = start(SHORT_AUTH_TIMEOUT)?;
     let address = server.nats_address()?;
     let mut silent = Vec::new();
     for _ in 0..50 {
@@ -189,7 +194,7 @@ async fn who_never_sends_connect_is_cut_after_the_auth_timeout() -> Result<()> {
     }
     let mut good = Wire::login(address, USER).await?;
     for mut wire in silent {
-        assert_eq!(wire.end().await?, ["Authentication Timeout"]);
+        assert_eq!(wire.await_close().await?, ["Authentication Timeout"]);
     }
     good.round_trip().await?;
     until(&server, "/varz", |varz| varz["connections"] == 1).await?;
@@ -197,8 +202,8 @@ async fn who_never_sends_connect_is_cut_after_the_auth_timeout() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_trickle_does_not_put_the_auth_timeout_off() -> Result<()> {
-    let server = start(GUARDED)?;
+async fn trickled_bytes_do_not_extend_the_auth_timeout() -> Result<()> {
+    let server = start(SHORT_AUTH_TIMEOUT)?;
     let mut wire = Wire::open(server.nats_address()?).await?;
     wire.info().await?;
     let mut endless = br#"CONNECT {"name":""#.to_vec();
@@ -208,7 +213,7 @@ async fn a_trickle_does_not_put_the_auth_timeout_off() -> Result<()> {
         tokio::select! {
             frame = wire.next() => {
                 assert_eq!(frame?, Some(Frame::Error("Authentication Timeout".into())));
-                assert_eq!(wire.end().await?, [""; 0]);
+                assert_eq!(wire.await_close().await?, [""; 0]);
                 return Ok(());
             }
             _ = pace.tick() => {}
@@ -220,12 +225,12 @@ async fn a_trickle_does_not_put_the_auth_timeout_off() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_command_one_byte_at_a_time_is_a_command() -> Result<()> {
+async fn a_command_sent_byte_by_byte_is_processed() -> Result<()> {
     let server = start("")?;
     let mut slow = Wire::login(server.nats_address()?, "").await?;
     let mut other = Wire::login(server.nats_address()?, "").await?;
     slow.send("SUB a 1\r\n").await?;
-    for (count, byte) in publication("a", "hello").into_iter().enumerate() {
+    for (count, byte) in encode_publish("a", "hello").into_iter().enumerate() {
         slow.send([byte]).await?;
         if count % 4 == 0 {
             other.round_trip().await?;
@@ -236,16 +241,16 @@ async fn a_command_one_byte_at_a_time_is_a_command() -> Result<()> {
 }
 
 #[tokio::test]
-async fn who_does_not_answer_pings_is_stale() -> Result<()> {
+async fn a_client_that_ignores_pings_is_closed_as_stale() -> Result<()> {
     let server = start("ping_interval: \"1s\"\nping_max: 2")?;
     let address = server.nats_address()?;
     // This socket is never read, so it never answers a PING.
-    let deaf = TcpStream::connect(address).await?;
+    let unresponsive = TcpStream::connect(address).await?;
     let mut good = Wire::login(address, "").await?;
     let staleness = until(&server, "/varz", |varz| {
         varz["stale_connections"] == 1 && varz["connections"] == 1
     });
-    let answering = async {
+    let responder = async {
         loop {
             if let Err(error) = good.next().await {
                 break error;
@@ -254,9 +259,9 @@ async fn who_does_not_answer_pings_is_stale() -> Result<()> {
     };
     tokio::select! {
         varz = staleness => drop(varz?),
-        error = answering => return Err(error),
+        error = responder => return Err(error),
     }
-    drop(deaf);
+    drop(unresponsive);
     good.round_trip().await.map(drop)
 }
 
@@ -267,13 +272,13 @@ async fn a_half_closed_socket_ends_the_connection() -> Result<()> {
     half.send("SUB a 1\r\n").await?;
     half.round_trip().await?;
     half.shutdown().await?;
-    assert_eq!(half.end().await?, [""; 0]);
+    assert_eq!(half.await_close().await?, [""; 0]);
     until(&server, "/varz", |varz| varz["connections"] == 0).await?;
     Ok(())
 }
 
 /// Connects and disconnects at one of several stages, chosen by `number`.
-async fn come_and_go(address: SocketAddr, number: u64) -> Result<()> {
+async fn connect_and_drop(address: SocketAddr, number: u64) -> Result<()> {
     let mut wire = Wire::open(address).await?;
     if number.is_multiple_of(5) {
         // Dropping the socket with INFO unread resets the connection.
@@ -288,14 +293,14 @@ async fn come_and_go(address: SocketAddr, number: u64) -> Result<()> {
     Ok(())
 }
 
-async fn come_and_go_all(address: SocketAddr, numbers: std::ops::Range<u64>) -> Result<()> {
-    let places = Arc::new(Semaphore::new(64));
+async fn churn_connections(address: SocketAddr, numbers: std::ops::Range<u64>) -> Result<()> {
+    let permits = Arc::new(Semaphore::new(64));
     let mut clients = JoinSet::new();
     for number in numbers {
-        let place = Arc::clone(&places).acquire_owned().await?;
+        let permit = Arc::clone(&permits).acquire_owned().await?;
         clients.spawn(async move {
-            let outcome = come_and_go(address, number).await;
-            drop(place);
+            let outcome = connect_and_drop(address, number).await;
+            drop(permit);
             outcome
         });
     }
@@ -306,28 +311,28 @@ async fn come_and_go_all(address: SocketAddr, numbers: std::ops::Range<u64>) -> 
 }
 
 #[tokio::test]
-async fn thousands_that_come_and_go_leave_nothing_behind() -> Result<()> {
+async fn connection_churn_leaks_no_resources() -> Result<()> {
     let server = start("")?;
     let address = server.nats_address()?;
-    let subscriptions = figure(&server, "/subsz", "num_subscriptions")?;
+    let subscriptions = read_stat(&server, "/subsz", "num_subscriptions")?;
     let files = open_files(&server)?;
-    come_and_go_all(address, 0..2000).await?;
-    until_deserted(&server, subscriptions).await?;
-    let after_two = memory(&server)?.resident;
-    come_and_go_all(address, 2000..5000).await?;
-    until_deserted(&server, subscriptions).await?;
-    let grown = memory(&server)?.resident.saturating_sub(after_two);
+    churn_connections(address, 0..2000).await?;
+    until_no_clients(&server, subscriptions).await?;
+    let baseline = memory(&server)?.resident;
+    churn_connections(address, 2000..5000).await?;
+    until_no_clients(&server, subscriptions).await?;
+    let grown = memory(&server)?.resident.saturating_sub(baseline);
     // Allow some growth: monitoring keeps the last 10,000 closed connections.
     ensure!(
         grown < 16 << 20,
         "grew by {grown} bytes over the last 3,000 connections"
     );
-    assert_eq!(figure(&server, "/varz", "total_connections")?, 5000);
+    assert_eq!(read_stat(&server, "/varz", "total_connections")?, 5000);
     until_open_files(&server, files).await
 }
 
 /// Malformed inputs, each with the `-ERR` texts expected before the server closes the connection.
-const NONSENSE: [(&[u8], &[&str]); 12] = [
+const MALFORMED_INPUTS: [(&[u8], &[&str]); 12] = [
     (b"NONSENSE\r\n", &["Unknown Protocol Operation"]),
     (b"\xff\xfe\xfd\r\n", &["Unknown Protocol Operation"]),
     (b"\r\n\r\n", &["Unknown Protocol Operation"]),
@@ -348,7 +353,7 @@ async fn publish_numbers(address: SocketAddr, stop: Arc<AtomicBool>) -> Result<u
     let mut next = 0;
     while !stop.load(Ordering::Relaxed) {
         let batch: Vec<u8> = (next..next + 100)
-            .flat_map(|number| publication("steady", number.to_string()))
+            .flat_map(|number| encode_publish("steady", number.to_string()))
             .collect();
         wire.send(batch).await?;
         wire.round_trip().await?;
@@ -372,8 +377,8 @@ async fn read_numbers(mut wire: Wire<TcpStream>) -> Result<u64> {
 }
 
 #[tokio::test]
-async fn nonsense_of_one_does_not_disturb_another() -> Result<()> {
-    let server = start(PATIENT)?;
+async fn malformed_input_does_not_affect_other_clients() -> Result<()> {
+    let server = start(LONG_AUTH_TIMEOUT)?;
     let address = server.nats_address()?;
     let mut reader = Wire::login(address, USER).await?;
     reader.send("SUB steady 1\r\n").await?;
@@ -386,29 +391,29 @@ async fn nonsense_of_one_does_not_disturb_another() -> Result<()> {
     line_too_long.resize(100_000, b'x');
     let long: (&[u8], &[&str]) = (&line_too_long, &["maximum control line exceeded"]);
     for _ in 0..10 {
-        for (bytes, errors) in NONSENSE.into_iter().chain([long]) {
+        for (bytes, errors) in MALFORMED_INPUTS.into_iter().chain([long]) {
             let mut wire = Wire::login(address, USER).await?;
             wire.send("SUB mine 1\r\n").await?;
             wire.round_trip().await?;
             // The write may fail, because the server closes partway through an overlong line.
             drop(wire.send(bytes).await);
             let shown = String::from_utf8_lossy(&bytes[..bytes.len().min(40)]).into_owned();
-            let said = wire.end().await.with_context(|| shown.clone())?;
+            let received = wire.await_close().await.with_context(|| shown.clone())?;
             // A reset caused by unread input can discard the error before it is read.
-            let overtaken = bytes.len() > 4096 && said.is_empty();
-            ensure!(overtaken || said == *errors, "{shown}: {said:?}");
+            let lost_to_reset = bytes.len() > 4096 && received.is_empty();
+            ensure!(lost_to_reset || received == *errors, "{shown}: {received:?}");
         }
     }
     stop.store(true, Ordering::Relaxed);
     let (sent, read) = (publishing.await??, reading.await??);
     assert!(sent > 0);
     assert_eq!(read, sent);
-    until_deserted(&server, figure(&server, "/subsz", "num_subscriptions")?).await
+    until_no_clients(&server, read_stat(&server, "/subsz", "num_subscriptions")?).await
 }
 
 /// Client libraries rely on this in `drain`: UNSUB and a flush must still deliver earlier messages.
 #[tokio::test]
-async fn who_unsubscribes_has_what_was_flushed_before_however_slow_its_worker_is() -> Result<()> {
+async fn messages_flushed_before_unsub_are_delivered_by_a_stalled_worker() -> Result<()> {
     let launch = Launch::serve(&binaries::broker()?, "limits: { workers: 2 }")?;
     let server = launch.env("LD_PRELOAD", faultfs::library("preempted")?).start()?;
     let mut subscriber = Wire::login(server.nats_address()?, "").await?;

@@ -32,17 +32,17 @@ fn run(mut command: Command) -> (i32, String, String) {
     )
 }
 
-fn in_folder(folder: &Path, yaml: &str, args: &[&str]) -> (i32, String, String) {
-    std::fs::write(folder.join("m.yaml"), yaml).unwrap();
+fn serve_in_dir(dir: &Path, yaml: &str, args: &[&str]) -> (i32, String, String) {
+    std::fs::write(dir.join("m.yaml"), yaml).unwrap();
     let mut command = mainstem(&["serve", "--config", "m.yaml"]);
-    command.args(args).current_dir(folder);
+    command.args(args).current_dir(dir);
     run(command)
 }
 
 #[test]
-fn a_bad_file_ends_with_78_and_its_lines() {
-    let folder = tempfile::tempdir().unwrap();
-    let (code, out, err) = in_folder(folder.path(), "nats:\n  prot: 1\n  port: 70000\n", &[]);
+fn invalid_config_file_exits_78_with_line_numbers() {
+    let dir = tempfile::tempdir().unwrap();
+    let (code, out, err) = serve_in_dir(dir.path(), "nats:\n  prot: 1\n  port: 70000\n", &[]);
     assert_eq!((code, out.as_str()), (78, ""));
     assert_eq!(
         err,
@@ -53,21 +53,21 @@ fn a_bad_file_ends_with_78_and_its_lines() {
 
 #[test]
 fn the_configuration_is_checked_before_any_port_is_bound() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     let yaml = format!("nats: {{host: 127.0.0.1, port: {port}}}\nlog: {{level: loud}}\n");
-    let (code, _, err) = in_folder(folder.path(), &yaml, &[]);
+    let (code, _, err) = serve_in_dir(dir.path(), &yaml, &[]);
     assert_eq!(code, 78);
     assert_eq!(
         err,
         "m.yaml:2:14: log.level: \"loud\" is not a valid choice; allowed: error, warn, info, debug, trace\n"
     );
-    assert!(!folder.path().join("mainstem-data").exists());
+    assert!(!dir.path().join("mainstem-data").exists());
 }
 
 #[test]
-fn bad_flags_end_with_64() {
+fn invalid_flags_exit_64() {
     let (code, _, err) = run(mainstem(&["serve", "--nats-port", "x"]));
     assert_eq!(code, 64);
     assert_eq!(
@@ -80,7 +80,7 @@ fn bad_flags_end_with_64() {
 }
 
 #[test]
-fn bad_variables_end_with_78() {
+fn invalid_environment_variables_exit_78() {
     let mut command = mainstem(&["serve", "--check-config"]);
     command.env("MAINSTEM_NATS_PORT", "x");
     let (code, _, err) = run(command);
@@ -92,7 +92,7 @@ fn bad_variables_end_with_78() {
 }
 
 #[test]
-fn a_missing_file_is_named() {
+fn missing_config_file_is_named_in_the_error() {
     let (code, _, err) = run(mainstem(&["serve", "--config", "/nowhere/m.yaml"]));
     assert_eq!(code, 78);
     let expected =
@@ -101,7 +101,7 @@ fn a_missing_file_is_named() {
 }
 
 #[test]
-fn a_variable_names_the_file_unless_it_is_empty() {
+fn config_variable_selects_the_file_unless_empty() {
     for (value, code) in [("", 0), ("/nowhere/m.yaml", 78)] {
         let mut command = mainstem(&["serve", "--check-config"]);
         command.env("MAINSTEM_CONFIG", value);
@@ -110,9 +110,9 @@ fn a_variable_names_the_file_unless_it_is_empty() {
 }
 
 #[test]
-fn a_right_configuration_is_said_to_be() {
-    let folder = tempfile::tempdir().unwrap();
-    let (code, out, err) = in_folder(folder.path(), "nats: {port: 1}\n", &["--check-config"]);
+fn check_config_accepts_a_valid_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let (code, out, err) = serve_in_dir(dir.path(), "nats: {port: 1}\n", &["--check-config"]);
     assert_eq!(
         (code, out.as_str(), err.as_str()),
         (0, "", "the configuration is valid\n")
@@ -120,8 +120,8 @@ fn a_right_configuration_is_said_to_be() {
 }
 
 #[test]
-fn a_printed_configuration_prints_the_same_again() {
-    let folder = tempfile::tempdir().unwrap();
+fn print_config_round_trips() {
+    let dir = tempfile::tempdir().unwrap();
     let args = [
         "--print-config",
         "--nats-port",
@@ -129,18 +129,18 @@ fn a_printed_configuration_prints_the_same_again() {
         "--set",
         "nats.websocket.compression=true",
     ];
-    let (code, printed, err) = in_folder(
-        folder.path(),
+    let (code, printed, err) = serve_in_dir(
+        dir.path(),
         "auth: {users: [{name: a, password: \"1 2\"}]}\n",
         &args,
     );
     assert_eq!((code, err.as_str()), (0, ""));
-    let (_, again, _) = in_folder(folder.path(), &printed, &["--print-config"]);
+    let (_, again, _) = serve_in_dir(dir.path(), &printed, &["--print-config"]);
     assert_eq!(printed, again);
 }
 
 #[test]
-fn a_log_file_that_cannot_be_made_ends_with_73() {
+fn unwritable_log_file_exits_73() {
     let (code, _, err) = run(mainstem(&[
         "serve",
         "--log-file",
@@ -154,7 +154,7 @@ fn a_log_file_that_cannot_be_made_ends_with_73() {
 }
 
 #[test]
-fn nats_server_ends_with_1_where_its_log_file_can_not_be_made() {
+fn unwritable_log_file_exits_1_in_nats_server_mode() {
     let (code, _, err) = run(mainstem(&[
         "nats-server",
         "-l",
@@ -171,7 +171,7 @@ fn nats_server_ends_with_1_where_its_log_file_can_not_be_made() {
 }
 
 #[test]
-fn an_empty_password_of_a_client_is_named() {
+fn empty_client_password_is_reported() {
     let mut command = mainstem(&["cluster", "status"]);
     command.env("NATS_PASSWORD", "");
     let (code, _, err) = run(command);
@@ -180,20 +180,20 @@ fn an_empty_password_of_a_client_is_named() {
 }
 
 #[test]
-fn a_bad_line_of_a_users_file_ends_with_78() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("users"), "a x\n\nb y rule=z\n").unwrap();
-    let (code, _, err) = in_folder(folder.path(), "auth: {users_file: users}\n", &["--check-config"]);
+fn invalid_users_file_line_exits_78() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("users"), "a x\n\nb y rule=z\n").unwrap();
+    let (code, _, err) = serve_in_dir(dir.path(), "auth: {users_file: users}\n", &["--check-config"]);
     let expected = "users:3:5: unexpected field after the password (which cannot contain spaces); allowed: account=NAME, role=NAME\n";
     assert_eq!((code, err.as_str()), (78, expected));
 }
 
 #[test]
-fn a_users_file_is_made_and_changed() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("users");
+fn user_command_creates_and_edits_the_users_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users");
     let user = |args: &[&str], password: &str| {
-        let input = folder.path().join("password");
+        let input = dir.path().join("password");
         std::fs::write(&input, password).unwrap();
         let mut command = mainstem(&["user"]);
         command.args(args).stdin(std::fs::File::open(input).unwrap());
@@ -206,7 +206,7 @@ fn a_users_file_is_made_and_changed() {
         text.starts_with("a SCRAM-SHA-256$4096:") && text.lines().count() == 1,
         "{text}"
     );
-    for (args, password, code, said) in [
+    for (args, password, code, expected) in [
         (&["set", "b"][..], "\n", 64, "the password is empty"),
         (&["set", "b"], &"x".repeat(2_000), 64, "exceeds 1024 bytes"),
         (&["set", "b c"], "x", 64, "a name without whitespace"),
@@ -221,7 +221,7 @@ fn a_users_file_is_made_and_changed() {
         (&["rm", "b", "--file", ""], "", 64, "--file"),
     ] {
         let (got, _, err) = user(args, password);
-        assert!(got == code && err.contains(said), "{args:?}: {got} {err}");
+        assert!(got == code && err.contains(expected), "{args:?}: {got} {err}");
         assert_eq!(std::fs::read_to_string(&file).unwrap(), text, "{args:?}");
     }
     assert_eq!(user(&["rm", "a"], "").0, 0);
@@ -229,13 +229,13 @@ fn a_users_file_is_made_and_changed() {
 }
 
 #[test]
-fn the_reference_goes_to_standard_output() {
+fn config_reference_goes_to_stdout() {
     let (code, out, err) = run(mainstem(&["help", "config"]));
     assert_eq!((code, err.as_str()), (0, ""));
     assert!(out.contains("`MAINSTEM_NATS_PORT`"), "{out}");
 }
 #[test]
-fn the_name_nats_server_makes_it_one() {
+fn program_name_or_subcommand_selects_nats_server_mode() {
     for (name, args) in [
         ("nats-server", vec!["--version"]),
         ("mainstem", vec!["nats-server", "--version"]),

@@ -23,8 +23,8 @@ const STREAM: &str = "kept";
 const WATERMARK_LAG: Duration = Duration::from_secs(3);
 
 /// An undamaged store and the messages that it acknowledged.
-struct Original {
-    folder: TempDir,
+struct IntactStore {
+    dir: TempDir,
     messages: BTreeMap<u64, String>,
     /// The log was purged, so the state cannot be rebuilt from it.
     is_cleaned: bool,
@@ -34,15 +34,15 @@ struct Original {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     /// Nothing was lost: the damaged data was unused or redundant.
-    Whole,
+    Intact,
     /// The broker refuses to start and reports the damage.
     Refused,
     /// The broker runs read-only and reports the damage.
     ReadOnly,
 }
 
-fn store(folder: &Path) -> PathBuf {
-    folder.join("store")
+fn store_dir(dir: &Path) -> PathBuf {
+    dir.join("store")
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
@@ -65,7 +65,7 @@ async fn publish(api: &mut Api, messages: &mut BTreeMap<u64, String>, count: u64
             "z".repeat(random.within(0..1500) as usize)
         );
         let reply = api
-            .ask(
+            .send_request(
                 &format!("{STREAM}.{}", random.within(0..20)),
                 &[],
                 payload.as_bytes(),
@@ -74,24 +74,24 @@ async fn publish(api: &mut Api, messages: &mut BTreeMap<u64, String>, count: u64
         waiting.push((reply, payload));
     }
     for (reply, payload) in waiting {
-        let ack: serde_json::Value = serde_json::from_slice(&api.answer(&reply).await?.payload)?;
+        let ack: serde_json::Value = serde_json::from_slice(&api.await_response(&reply).await?.payload)?;
         ensure!(ack["error"].is_null(), "{ack}");
         messages.insert(ack["seq"].as_u64().context("a sequence")?, payload);
     }
     Ok(())
 }
 
-fn start(folder: &Path) -> Result<Server> {
+fn start(dir: &Path) -> Result<Server> {
     Launch::nats_server(&binaries::broker()?, "")?
         .args(["-js", "-sd"])
-        .arg(store(folder))
+        .arg(store_dir(dir))
         .start()
 }
 
 /// Mixes messages with garbage until cleaning has copied some of them to a new table in `cold/`.
-async fn churn(api: &mut Api, messages: &mut BTreeMap<u64, String>, folder: &Path) -> Result<()> {
+async fn churn(api: &mut Api, messages: &mut BTreeMap<u64, String>, dir: &Path) -> Result<()> {
     let newest = || -> Result<_> {
-        let cold = files(&store(folder).join("jetstream/cold"))?;
+        let cold = files(&store_dir(dir).join("jetstream/cold"))?;
         Ok(cold
             .into_iter()
             .rfind(|file| file.extension().is_some_and(|end| end == "sst")))
@@ -107,7 +107,7 @@ async fn churn(api: &mut Api, messages: &mut BTreeMap<u64, String>, folder: &Pat
 }
 
 /// Builds a store with every kind of file: some closed by a clean stop, some left open by a kill.
-async fn original(is_cleaned: bool) -> Result<Original> {
+async fn build_store(is_cleaned: bool) -> Result<IntactStore> {
     let live = tempfile::tempdir()?;
     // A small disk has small segments, and purges its log early.
     let _disk = is_cleaned.then(|| Mount::new(live.path(), 64)).transpose()?;
@@ -125,33 +125,33 @@ async fn original(is_cleaned: bool) -> Result<Original> {
     tokio::time::sleep(WATERMARK_LAG).await;
     server.signal(Signal::KILL)?;
     server.await_exit()?;
-    let folder = tempfile::tempdir()?;
-    copy(&store(live.path()), &store(folder.path()))?;
-    Ok(Original {
-        folder,
+    let dir = tempfile::tempdir()?;
+    copy(&store_dir(live.path()), &store_dir(dir.path()))?;
+    Ok(IntactStore {
+        dir,
         messages,
         is_cleaned,
     })
 }
 
 /// Classifies a file by directory and name. Returns `None` if it holds no data that could be lost.
-fn kind(file: &Path) -> Option<String> {
+fn file_kind(file: &Path) -> Option<String> {
     let name = file.file_name()?.to_str()?;
-    let folder = file.parent()?.file_name()?.to_str()?;
-    let is_idle = name.starts_with("LOG") || ["LOCK", "lock", "ballast"].contains(&name);
-    if is_idle || std::fs::metadata(file).ok()?.len() == 0 {
+    let dir = file.parent()?.file_name()?.to_str()?;
+    let is_disposable = name.starts_with("LOG") || ["LOCK", "lock", "ballast"].contains(&name);
+    if is_disposable || std::fs::metadata(file).ok()?.len() == 0 {
         return None;
     }
     let kind = match name.rsplit_once('.') {
         Some((_, extension)) => format!("*.{extension}"),
         None => name.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned(),
     };
-    Some(format!("{folder}/{kind}"))
+    Some(format!("{dir}/{kind}"))
 }
 
-fn files(folder: &Path) -> Result<Vec<PathBuf>> {
+fn files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut all = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
             all.extend(files(&path)?)
@@ -164,10 +164,10 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Returns the largest file of each kind.
-fn one_of_each(folder: &Path) -> Result<BTreeMap<String, PathBuf>> {
+fn largest_of_each_kind(dir: &Path) -> Result<BTreeMap<String, PathBuf>> {
     let mut kinds: BTreeMap<String, (u64, PathBuf)> = BTreeMap::new();
-    for file in files(folder)? {
-        let Some(kind) = kind(&file) else { continue };
+    for file in files(dir)? {
+        let Some(kind) = file_kind(&file) else { continue };
         let size = std::fs::metadata(&file)?.len();
         let largest = kinds.entry(kind).or_default();
         if size > largest.0 {
@@ -178,7 +178,7 @@ fn one_of_each(folder: &Path) -> Result<BTreeMap<String, PathBuf>> {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Harm {
+enum Corruption {
     Flip,
     Cut,
     /// Flips a bit in the length of a MANIFEST record, so that it looks like a torn write.
@@ -188,7 +188,7 @@ enum Harm {
 }
 
 /// Returns the offset of a random MANIFEST record. Records are `[checksum u32][length u16][type u8][data]`, in blocks of 32 KiB.
-fn record(bytes: &[u8], random: &mut Random) -> u64 {
+fn random_record_offset(bytes: &[u8], random: &mut Random) -> u64 {
     let (mut offsets, mut at) = (Vec::new(), 0);
     while let Some(header) = bytes.get(at..at + 7) {
         offsets.push(at as u64);
@@ -201,7 +201,7 @@ fn record(bytes: &[u8], random: &mut Random) -> u64 {
     offsets[random.within(0..offsets.len() as u64) as usize]
 }
 
-fn harm(file: &Path, harm: Harm, random: &mut Random) -> Result<u64> {
+fn corrupt(file: &Path, corruption: Corruption, random: &mut Random) -> Result<u64> {
     let mut bytes = std::fs::read(file)?;
     // Files are preallocated, so trailing zeros were never written.
     let end = bytes
@@ -209,15 +209,15 @@ fn harm(file: &Path, harm: Harm, random: &mut Random) -> Result<u64> {
         .rposition(|byte| *byte != 0)
         .context("the file is empty")? as u64
         + 1;
-    let at = match harm {
-        Harm::Flip | Harm::Cut => random.within(0..end),
-        Harm::FlipLength => record(&bytes, random) + 5,
-        Harm::CutAtRecord => record(&bytes, random),
+    let at = match corruption {
+        Corruption::Flip | Corruption::Cut => random.within(0..end),
+        Corruption::FlipLength => random_record_offset(&bytes, random) + 5,
+        Corruption::CutAtRecord => random_record_offset(&bytes, random),
     };
-    match harm {
-        Harm::Flip => bytes[at as usize] ^= 1 << random.within(0..8),
-        Harm::FlipLength => bytes[at as usize] ^= 1 << random.within(4..7),
-        Harm::Cut | Harm::CutAtRecord => bytes.truncate(at as usize),
+    match corruption {
+        Corruption::Flip => bytes[at as usize] ^= 1 << random.within(0..8),
+        Corruption::FlipLength => bytes[at as usize] ^= 1 << random.within(4..7),
+        Corruption::Cut | Corruption::CutAtRecord => bytes.truncate(at as usize),
     }
     std::fs::write(file, bytes)?;
     Ok(at)
@@ -227,14 +227,14 @@ fn harm(file: &Path, harm: Harm, random: &mut Random) -> Result<u64> {
 async fn missing(api: &mut Api, messages: &BTreeMap<u64, String>) -> Result<Vec<u64>> {
     let mut missing = Vec::new();
     for (sequence, stored) in messages {
-        let answer = api
+        let response = api
             .call(&format!("STREAM.MSG.GET.{STREAM}"), &json!({"seq": sequence}))
             .await?;
-        if !answer["error"].is_null() {
+        if !response["error"].is_null() {
             missing.push(*sequence);
             continue;
         }
-        let data = answer["message"]["data"].as_str().unwrap_or_default();
+        let data = response["message"]["data"].as_str().unwrap_or_default();
         let read = BASE64.decode(data.as_bytes())?;
         ensure!(
             read == stored.as_bytes(),
@@ -247,7 +247,7 @@ async fn missing(api: &mut Api, messages: &BTreeMap<u64, String>) -> Result<Vec<
 /// The name, size and checksum of every file.
 type Contents = BTreeSet<(PathBuf, u64, u32)>;
 
-fn contents(folder: &Path) -> Result<Contents> {
+fn contents(dir: &Path) -> Result<Contents> {
     let describe = |file: PathBuf| {
         let size = std::fs::metadata(&file)?.len();
         let checksum = match file.ends_with("ballast") {
@@ -256,20 +256,20 @@ fn contents(folder: &Path) -> Result<Contents> {
         };
         Ok((file, size, checksum))
     };
-    files(folder)?.into_iter().map(describe).collect()
+    files(dir)?.into_iter().map(describe).collect()
 }
 
-fn check_unchanged(folder: &Path, before: &Contents) -> Result<()> {
-    let after = contents(folder)?;
+fn check_unchanged(dir: &Path, before: &Contents) -> Result<()> {
+    let after = contents(dir)?;
     let changed: Vec<_> = before.symmetric_difference(&after).collect();
     ensure!(changed.is_empty(), "files changed: {changed:?}");
     Ok(())
 }
 
 /// Starts a broker on the damaged store, checks its behavior and classifies the outcome.
-async fn judge(kind: &str, folder: &Path, original: &Original) -> Result<Outcome> {
-    let before = contents(folder)?;
-    let mut server = match start(folder) {
+async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Result<Outcome> {
+    let before = contents(dir)?;
+    let mut server = match start(dir) {
         Ok(server) => server,
         Err(error) => {
             let text = format!("{error:#}");
@@ -279,7 +279,7 @@ async fn judge(kind: &str, folder: &Path, original: &Original) -> Result<Outcome
                 text.contains("damaged") || text.contains("doctor"),
                 "it does not say why: {text}"
             );
-            check_unchanged(folder, &before).context(text)?;
+            check_unchanged(dir, &before).context(text)?;
             return Ok(Outcome::Refused);
         }
     };
@@ -299,7 +299,7 @@ async fn judge(kind: &str, folder: &Path, original: &Original) -> Result<Outcome
     if ack["seq"].is_u64() && ack["error"].is_null() {
         ensure!(missing == 0, "{missing} messages are silently lost: {log}");
         ensure!(ack["seq"] == original.messages.len() + 1, "{ack}: {log}");
-        return Ok(Outcome::Whole);
+        return Ok(Outcome::Intact);
     }
     ensure!(
         log.contains("read-only"),
@@ -308,7 +308,7 @@ async fn judge(kind: &str, folder: &Path, original: &Original) -> Result<Outcome
     // Purged entries are verified when they are read, after a normal start.
     let is_segment = ["log/*.sst", "log/*.blob", "cold/*.sst", "cold/*.blob"].contains(&kind);
     if starts_read_only || !(original.is_cleaned && is_segment) {
-        check_unchanged(folder, &before).context(log)?;
+        check_unchanged(dir, &before).context(log)?;
     }
     Ok(Outcome::ReadOnly)
 }
@@ -325,9 +325,9 @@ fn covers(line: &str, sequence: u64) -> bool {
 
 /// Checks that `mainstem doctor` finds the damage, and that after `--accept-loss` the broker works and lacks only the reported
 /// messages.
-async fn go_on(kind: &str, folder: &Path, original: &Original) -> Result<String> {
+async fn check_repair(kind: &str, dir: &Path, original: &IntactStore) -> Result<String> {
     let doctor = |arguments: &[&str]| {
-        let data = store(folder).join("jetstream");
+        let data = store_dir(dir).join("jetstream");
         Command::new(binaries::broker()?)
             .arg("doctor")
             .arg(data)
@@ -335,119 +335,130 @@ async fn go_on(kind: &str, folder: &Path, original: &Original) -> Result<String>
             .output()
             .context("doctor")
     };
-    let before = contents(folder)?;
+    let before = contents(dir)?;
     let found = doctor(&[])?;
     ensure!(
         !found.status.success(),
         "doctor finds nothing: {}",
         String::from_utf8_lossy(&found.stdout)
     );
-    check_unchanged(folder, &before).context("doctor")?;
+    check_unchanged(dir, &before).context("doctor")?;
     let accepted = doctor(&["--accept-loss"])?;
-    let said = String::from_utf8_lossy(&accepted.stderr);
+    let report = String::from_utf8_lossy(&accepted.stderr);
     if !accepted.status.success() {
         // Without a valid `FORMAT` file, the directory cannot be interpreted or repaired.
-        ensure!(kind.ends_with("/FORMAT"), "loss is not accepted: {said}");
-        return Ok(format!("loss is not accepted: {}", said.trim()));
+        ensure!(kind.ends_with("/FORMAT"), "loss is not accepted: {report}");
+        return Ok(format!("loss is not accepted: {}", report.trim()));
     }
-    let server = start(folder)?;
+    let server = start(dir)?;
     let mut api = Api::open(&server).await?;
-    let gone = missing(&mut api, &original.messages).await?;
-    let count = gone.len();
+    let lost = missing(&mut api, &original.messages).await?;
+    let count = lost.len();
     // A complete log rebuilds the state.
     ensure!(
         count == 0 || original.is_cleaned || !kind.starts_with("state/"),
-        "{count} are gone: {said}"
+        "{count} are gone: {report}"
     );
     if api.state(STREAM).await.is_err() {
         // The stream's name may be lost too, in which case the report cannot name it.
         let is_reported = |line: &str| covers(line, 1) || line.contains("streams created by those entries");
         ensure!(
-            said.lines().any(is_reported),
-            "the stream is silently lost: {said}"
+            report.lines().any(is_reported),
+            "the stream is silently lost: {report}"
         );
         return Ok("goes on without the stream".into());
     }
-    for sequence in gone {
+    for sequence in lost {
         ensure!(
-            said.lines().any(|line| covers(line, sequence)),
-            "{count} are lost, and {sequence} is not reported: {said}"
+            report.lines().any(|line| covers(line, sequence)),
+            "{count} are lost, and {sequence} is not reported: {report}"
         );
     }
     let next = api.stored(&format!("{STREAM}.new"), "new").await?;
-    ensure!(next > 0, "publishes are refused: {said}{}", server.log());
-    let is_announced = said
+    ensure!(next > 0, "publishes are refused: {report}{}", server.log());
+    let is_announced = report
         .lines()
         .any(|line| covers(line, next) && line.contains("reused"));
     ensure!(
         is_announced || !original.messages.contains_key(&next),
-        "sequence {next} is silently reused: {said}"
+        "sequence {next} is silently reused: {report}"
     );
     Ok(format!("goes on without {count}"))
 }
 
 /// Applies each corruption to each kind of file whose name contains `part`, using a fresh copy of the store each time.
-async fn damage(original: &Original, part: &str, harms: &[Harm]) -> Result<()> {
+async fn check_corruptions(original: &IntactStore, part: &str, corruptions: &[Corruption]) -> Result<()> {
     let seed = std::env::var("DAMAGE_SEED").map_or(Ok(1), |seed| seed.parse())?;
     let mut random = Random::new(seed);
-    let whole = one_of_each(original.folder.path())?;
-    let manifests = whole.keys().filter(|kind| kind.contains("MANIFEST")).count();
+    let files_by_kind = largest_of_each_kind(original.dir.path())?;
+    let manifests = files_by_kind
+        .keys()
+        .filter(|kind| kind.contains("MANIFEST"))
+        .count();
     ensure!(
-        whole.len() >= 8 && manifests == 3,
+        files_by_kind.len() >= 8 && manifests == 3,
         "kinds of files: {:?}",
-        whole.keys()
+        files_by_kind.keys()
     );
-    let mut wrong = Vec::new();
-    for (kind, file) in whole.iter().filter(|(kind, _)| kind.contains(part)) {
-        for how in harms {
+    let mut failures = Vec::new();
+    for (kind, file) in files_by_kind.iter().filter(|(kind, _)| kind.contains(part)) {
+        for corruption in corruptions {
             let damaged = tempfile::tempdir()?;
-            copy(&store(original.folder.path()), &store(damaged.path()))?;
-            let copied = damaged.path().join(file.strip_prefix(original.folder.path())?);
+            copy(&store_dir(original.dir.path()), &store_dir(damaged.path()))?;
+            let copied = damaged.path().join(file.strip_prefix(original.dir.path())?);
             let size = std::fs::metadata(&copied)?.len();
             let case = format!(
-                "{how:?} {kind} at {} of {size}",
-                harm(&copied, *how, &mut random)?
+                "{corruption:?} {kind} at {} of {size}",
+                corrupt(&copied, *corruption, &mut random)?
             );
             let result = async {
-                anyhow::Ok(match judge(kind, damaged.path(), original).await? {
-                    Outcome::Whole => "intact".to_owned(),
-                    outcome => format!("{outcome:?}, {}", go_on(kind, damaged.path(), original).await?),
+                anyhow::Ok(match classify_startup(kind, damaged.path(), original).await? {
+                    Outcome::Intact => "intact".to_owned(),
+                    outcome => format!(
+                        "{outcome:?}, {}",
+                        check_repair(kind, damaged.path(), original).await?
+                    ),
                 })
             };
             match result.await {
                 Ok(result) => println!("{case}: {result}"),
-                Err(error) => wrong.push(format!("{case}: {error:#}")),
+                Err(error) => failures.push(format!("{case}: {error:#}")),
             }
         }
     }
     ensure!(
-        wrong.is_empty(),
+        failures.is_empty(),
         "DAMAGE_SEED={seed}: {} failed:\n{}",
-        wrong.len(),
-        wrong.join("\n")
+        failures.len(),
+        failures.join("\n")
     );
     Ok(())
 }
 
 #[tokio::test]
 async fn a_flipped_bit_is_never_served() -> Result<()> {
-    damage(&original(false).await?, "", &[Harm::Flip; 3]).await
+    check_corruptions(&build_store(false).await?, "", &[Corruption::Flip; 3]).await
 }
 
 #[tokio::test]
-async fn a_cut_file_is_never_taken_for_whole() -> Result<()> {
-    damage(&original(false).await?, "", &[Harm::Cut; 2]).await
+async fn truncated_file_is_never_treated_as_complete() -> Result<()> {
+    check_corruptions(&build_store(false).await?, "", &[Corruption::Cut; 2]).await
 }
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn a_cleaned_store_loses_nothing_silently() -> Result<()> {
-    damage(&original(true).await?, "", &[Harm::Flip, Harm::Cut]).await
+    check_corruptions(
+        &build_store(true).await?,
+        "",
+        &[Corruption::Flip, Corruption::Cut],
+    )
+    .await
 }
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-async fn a_damaged_manifest_is_not_taken_for_a_torn_write() -> Result<()> {
-    let harms = [Harm::FlipLength, Harm::CutAtRecord].repeat(2);
-    damage(&original(true).await?, "MANIFEST", &harms).await
+async fn damaged_manifest_is_not_mistaken_for_a_torn_write() -> Result<()> {
+    let corruptions = [Corruption::FlipLength, Corruption::CutAtRecord].repeat(2);
+    check_corruptions(&build_store(true).await?, "MANIFEST", &corruptions).await
 }

@@ -11,11 +11,11 @@ use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::until;
 use mainstem_tests::server::Server;
-use mainstem_tests::{amqp, binaries, kafka, package_folder, watch};
+use mainstem_tests::{amqp, binaries, kafka, package_dir, watch};
 use serde_json::{Value, json};
 
 fn checkout() -> PathBuf {
-    package_folder().join("..")
+    package_dir().join("..")
 }
 
 fn dashboards() -> Result<Vec<(PathBuf, String)>> {
@@ -36,7 +36,7 @@ fn alerts() -> Result<String> {
 }
 
 /// Returns the broker metric names that occur in `text`.
-fn named(text: &str) -> BTreeSet<&str> {
+fn metric_names(text: &str) -> BTreeSet<&str> {
     text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
         .filter(|word| word.starts_with("mainstem_") || word.starts_with("process_"))
         .collect()
@@ -107,7 +107,7 @@ async fn scrape_with_backlogs() -> Result<String> {
 }
 
 #[tokio::test]
-async fn every_metric_that_is_shown_or_watched_is_there() -> Result<()> {
+async fn every_dashboard_and_alert_metric_is_exported() -> Result<()> {
     let backlogs = scrape_with_backlogs().await?;
     Cluster::run(2, async |cluster| {
         cluster
@@ -130,8 +130,8 @@ async fn every_metric_that_is_shown_or_watched_is_there() -> Result<()> {
                 .filter_map(|line| line.split(['{', ' ']).next())
                 .collect();
             for (path, text) in &texts {
-                let named = named(text);
-                let missing: Vec<_> = named.difference(&served).collect();
+                let referenced = metric_names(text);
+                let missing: Vec<_> = referenced.difference(&served).collect();
                 ensure!(missing.is_empty(), "{} names {missing:?}", path.display());
             }
             Ok(Some(()))
@@ -142,7 +142,7 @@ async fn every_metric_that_is_shown_or_watched_is_there() -> Result<()> {
 }
 
 #[test]
-fn dashboards_are_told_apart() -> Result<()> {
+fn dashboard_and_panel_ids_are_unique() -> Result<()> {
     let mut uids = BTreeSet::new();
     for (path, text) in dashboards()? {
         let dashboard: Value = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
@@ -156,7 +156,7 @@ fn dashboards_are_told_apart() -> Result<()> {
 }
 
 #[test]
-fn every_alert_says_what_to_do_and_where_it_is_explained() -> Result<()> {
+fn every_alert_has_an_action_and_a_valid_doc_link() -> Result<()> {
     let alerts = alerts()?;
     let lines = |key: &str| -> Vec<String> {
         let values = alerts.lines().filter_map(|line| line.trim().strip_prefix(key));

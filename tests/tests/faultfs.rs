@@ -9,15 +9,15 @@ use tempfile::TempDir;
 
 /// A directory subject to simulated power failures.
 struct Disk {
-    folder: TempDir,
+    dir: TempDir,
     power: Power,
 }
 
 impl Disk {
     fn new() -> Result<Disk> {
-        let folder = tempfile::tempdir()?;
-        let power = Power::new(&folder.path().join("data"), folder.path())?;
-        Ok(Disk { folder, power })
+        let dir = tempfile::tempdir()?;
+        let power = Power::new(&dir.path().join("data"), dir.path())?;
+        Ok(Disk { dir, power })
     }
 
     /// Runs a shell script in the directory. Scripts write files with `put` and `add` (append), because shell redirection writes
@@ -31,19 +31,19 @@ impl Disk {
         let status = Command::new("/bin/bash")
             .args(["-ec", &format!("{helpers}\n{script}")])
             .envs(self.power.environment()?)
-            .current_dir(self.folder.path().join("data"))
+            .current_dir(self.dir.path().join("data"))
             .status()?;
         ensure!(status.success(), "{script}: {status}");
         Ok(())
     }
 
     fn text(&self, name: &str) -> Option<String> {
-        std::fs::read_to_string(self.folder.path().join("data").join(name)).ok()
+        std::fs::read_to_string(self.dir.path().join("data").join(name)).ok()
     }
 }
 
 #[test]
-fn what_is_not_synced_is_lost() -> Result<()> {
+fn unsynced_file_is_lost() -> Result<()> {
     let disk = Disk::new()?;
     disk.run("printf hello | put a")?;
     assert_eq!(disk.text("a").as_deref(), Some("hello"));
@@ -54,7 +54,7 @@ fn what_is_not_synced_is_lost() -> Result<()> {
 }
 
 #[test]
-fn what_is_synced_stays() -> Result<()> {
+fn synced_data_survives() -> Result<()> {
     let disk = Disk::new()?;
     disk.run("printf hello | put a; sync a; sync .; printf more | add a")?;
     disk.power.fail(Loss::Everything, &mut Random::new(1))?;
@@ -63,10 +63,10 @@ fn what_is_synced_stays() -> Result<()> {
 }
 
 #[test]
-fn what_a_lying_disk_synced_is_lost() -> Result<()> {
+fn data_is_lost_when_the_disk_ignores_fsync() -> Result<()> {
     let disk = Disk::new()?;
     disk.run("printf hello | put a; sync a; sync .")?;
-    disk.power.lie()?;
+    disk.power.fake_syncs()?;
     disk.run("printf more | add a; sync a; sync .")?;
     disk.power.fail(Loss::Everything, &mut Random::new(1))?;
     assert_eq!(disk.text("a").as_deref(), Some("hello"));
@@ -74,7 +74,7 @@ fn what_a_lying_disk_synced_is_lost() -> Result<()> {
 }
 
 #[test]
-fn a_file_without_its_folders_sync_is_lost() -> Result<()> {
+fn file_is_lost_unless_its_directory_is_synced() -> Result<()> {
     let disk = Disk::new()?;
     disk.run("printf hello | put a; sync a")?;
     disk.power.fail(Loss::Everything, &mut Random::new(1))?;
@@ -83,10 +83,10 @@ fn a_file_without_its_folders_sync_is_lost() -> Result<()> {
 }
 
 #[test]
-fn overwritten_bytes_come_back() -> Result<()> {
+fn unsynced_overwrites_are_undone() -> Result<()> {
     let disk = Disk::new()?;
     disk.run("printf 0123456789 | put a; sync a; sync .")?;
-    disk.power.forget()?;
+    disk.power.reset_journal()?;
     disk.run(
         "printf XX | dd of=a bs=1 seek=3 conv=notrunc status=none; truncate -s 6 a; printf abc | put b",
     )?;
@@ -97,20 +97,20 @@ fn overwritten_bytes_come_back() -> Result<()> {
 }
 
 #[test]
-fn names_come_back() -> Result<()> {
+fn unsynced_directory_changes_are_undone() -> Result<()> {
     let disk = Disk::new()?;
     disk.run("for name in a b c; do printf $name | put $name; sync $name; done; sync .")?;
-    disk.power.forget()?;
+    disk.power.reset_journal()?;
     disk.run("mv a b; rm c; mkdir d; printf x | put d/x; printf new | put c")?;
     disk.power.fail(Loss::Everything, &mut Random::new(1))?;
     let texts = ["a", "b", "c", "d/x"].map(|name| disk.text(name));
-    let is = |text: &str| Some(text.to_owned());
-    assert_eq!(texts, [is("a"), is("b"), is("c"), None]);
+    let some = |text: &str| Some(text.to_owned());
+    assert_eq!(texts, [some("a"), some("b"), some("c"), None]);
     Ok(())
 }
 
 #[test]
-fn some_of_what_is_not_synced_is_lost() -> Result<()> {
+fn partial_loss_keeps_a_random_subset_of_unsynced_sectors() -> Result<()> {
     let mut kept = std::collections::BTreeSet::new();
     for seed in 0..20 {
         let disk = Disk::new()?;

@@ -5,7 +5,7 @@
 
 use mainstem_tests::binaries;
 use mainstem_tests::golden::library::Library;
-use mainstem_tests::golden::replay::{Subject, replay};
+use mainstem_tests::golden::replay::{ReplayTarget, replay};
 
 /// Scenarios in which the broker deliberately differs from nats-server, each with the reason.
 const DEVIATIONS: &[(&str, &str)] = &[
@@ -36,11 +36,11 @@ const DEVIATIONS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn transcripts_of_nats_server_are_met() -> anyhow::Result<()> {
+fn broker_matches_nats_server_transcripts() -> anyhow::Result<()> {
     let filter = std::env::var("GOLDEN").unwrap_or_default();
-    let mut library = Library::load(&Library::folder(), &filter)?;
-    library.leave_out(|name| DEVIATIONS.iter().any(|(deviation, _)| name == *deviation));
-    let report = replay(&library, &binaries::broker()?, Subject::Broker);
+    let mut library = Library::load(&Library::default_dir(), &filter)?;
+    library.exclude(|name| DEVIATIONS.iter().any(|(deviation, _)| name == *deviation));
+    let report = replay(&library, &binaries::broker()?, ReplayTarget::Broker);
     println!("{report}");
     assert!(report.is_clean(), "see the differences above");
     Ok(())

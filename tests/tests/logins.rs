@@ -11,20 +11,20 @@ use tokio::task::JoinSet;
 const CONFIG: &str = "authorization { timeout: 60, users: [ \
     { user: hashed, password: \"$2a$10$upWqyqZHbSTOX7fcFPwoHOPoaOD15KOsVCaQuZDuWEVMgl3at6W3S\" }, \
     { user: plain, password: p } ] }";
-const PLAIN: &str = r#""user":"plain","pass":"p""#;
-const RIGHT: &str = r#""user":"hashed","pass":"a long enough password""#;
-const WRONG: &str = r#""user":"hashed","pass":"a wrong password""#;
+const PLAIN_USER: &str = r#""user":"plain","pass":"p""#;
+const CORRECT_PASSWORD: &str = r#""user":"hashed","pass":"a long enough password""#;
+const WRONG_PASSWORD: &str = r#""user":"hashed","pass":"a wrong password""#;
 
 const LOGINS: usize = 100;
 const ROUNDS: usize = 100;
 
 /// Connects with a wrong password and a pipelined publish, and waits for the authorization error.
-async fn refused(address: SocketAddr) -> Result<()> {
+async fn expect_refused_login(address: SocketAddr) -> Result<()> {
     let mut wire = Wire::open(address).await?;
     wire.info().await?;
-    let connect = format!("CONNECT {{{WRONG}}}\r\nPING\r\nPUB questions 7\r\nstolen!\r\n");
+    let connect = format!("CONNECT {{{WRONG_PASSWORD}}}\r\nPING\r\nPUB questions 7\r\nstolen!\r\n");
     wire.send(connect).await?;
-    assert_eq!(wire.end().await?, ["Authorization Violation"]);
+    assert_eq!(wire.await_close().await?, ["Authorization Violation"]);
     Ok(())
 }
 
@@ -32,50 +32,50 @@ async fn refused(address: SocketAddr) -> Result<()> {
 async fn slow_password_checks_do_not_delay_messages() -> Result<()> {
     let server = start(CONFIG)?;
     let address = server.nats_address()?;
-    let mut asking = Wire::login(address, PLAIN).await?;
-    let mut answering = Wire::login(address, PLAIN).await?;
-    asking.send("SUB answers 1\r\n").await?;
-    asking.round_trip().await?;
-    answering.send("SUB questions 1\r\n").await?;
-    answering.round_trip().await?;
+    let mut requester = Wire::login(address, PLAIN_USER).await?;
+    let mut responder = Wire::login(address, PLAIN_USER).await?;
+    requester.send("SUB answers 1\r\n").await?;
+    requester.round_trip().await?;
+    responder.send("SUB questions 1\r\n").await?;
+    responder.round_trip().await?;
 
     let mut logins = JoinSet::new();
     for _ in 0..LOGINS {
-        logins.spawn(refused(address));
+        logins.spawn(expect_refused_login(address));
     }
     // Once all have connected, most logins are still being verified or queued.
     until(&server, "/varz", |varz| varz["total_connections"] == LOGINS + 2).await?;
     for round in 0..ROUNDS {
-        asking.publish("questions", round.to_string()).await?;
-        let question = answering.message().await?.payload;
+        requester.publish("questions", round.to_string()).await?;
+        let request = responder.message().await?.payload;
         ensure!(
-            question == round.to_string().as_bytes(),
+            request == round.to_string().as_bytes(),
             "a refused client's message"
         );
-        answering.publish("answers", question).await?;
-        asking.message().await?;
+        responder.publish("answers", request).await?;
+        requester.message().await?;
     }
-    let mut answered = 0;
+    let mut finished = 0;
     while let Some(outcome) = logins.try_join_next() {
         outcome??;
-        answered += 1;
+        finished += 1;
     }
     ensure!(
-        answered < LOGINS,
-        "{ROUNDS} questions waited for {answered} logins"
+        finished < LOGINS,
+        "{ROUNDS} questions waited for {finished} logins"
     );
     while let Some(outcome) = logins.join_next().await {
         outcome??;
     }
-    Wire::login(address, RIGHT).await?;
+    Wire::login(address, CORRECT_PASSWORD).await?;
     Ok(())
 }
 
 #[tokio::test]
-async fn commands_behind_a_slow_login_wait_and_are_not_lost() -> Result<()> {
+async fn commands_pipelined_after_a_slow_login_are_not_lost() -> Result<()> {
     let server = start(CONFIG)?;
     let address = server.nats_address()?;
-    let mut reader = Wire::login(address, PLAIN).await?;
+    let mut reader = Wire::login(address, PLAIN_USER).await?;
     reader.send("SUB a 1\r\n").await?;
     reader.round_trip().await?;
     let mut wire = Wire::open(address).await?;
@@ -84,7 +84,7 @@ async fn commands_behind_a_slow_login_wait_and_are_not_lost() -> Result<()> {
     let many: String = (0..20_000)
         .map(|number| format!("PUB a 5\r\n{number:05}\r\n"))
         .collect();
-    let fields = RIGHT.to_owned();
+    let fields = CORRECT_PASSWORD.to_owned();
     wire.send(format!(
         "CONNECT {{\"verbose\":false,\"protocol\":1,{fields}}}\r\n{many}"
     ))
@@ -99,32 +99,32 @@ async fn commands_behind_a_slow_login_wait_and_are_not_lost() -> Result<()> {
 }
 
 #[tokio::test]
-async fn who_leaves_during_the_check_leaves_nothing() -> Result<()> {
+async fn disconnecting_during_a_password_check_leaks_no_connection() -> Result<()> {
     let server = start(CONFIG)?;
     let address = server.nats_address()?;
     for _ in 0..20 {
         let mut wire = Wire::open(address).await?;
         wire.info().await?;
-        wire.send(format!("CONNECT {{{RIGHT}}}\r\n")).await?;
+        wire.send(format!("CONNECT {{{CORRECT_PASSWORD}}}\r\n")).await?;
     }
     until(&server, "/varz", |varz| {
         varz["total_connections"] == 20 && varz["connections"] == 0
     })
     .await?;
-    Wire::login(address, RIGHT).await?;
+    Wire::login(address, CORRECT_PASSWORD).await?;
     Ok(())
 }
 
 /// Matches nats-server 2.14.5. Some clients send the system user's password only if INFO has `auth_required`.
 #[tokio::test]
-async fn a_system_account_alone_asks_for_credentials_and_a_guest_user_does_not() -> Result<()> {
+async fn auth_required_is_set_by_a_system_account_but_not_with_no_auth_user() -> Result<()> {
     let system = "accounts { $SYS { users: [{user: s, pass: s}] } }";
     let guest = "no_auth_user: g\naccounts { A { users: [{user: g}] } }";
-    for (config, asks) in [(system, true), (guest, false)] {
+    for (config, auth_required) in [(system, true), (guest, false)] {
         let server = start(config)?;
         let mut wire = Wire::open(server.nats_address()?).await?;
         let info = wire.connect("").await?;
-        assert_eq!(info["auth_required"] == true, asks, "{config}");
+        assert_eq!(info["auth_required"] == true, auth_required, "{config}");
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt;
 use mainstem_tests::binaries;
-use mainstem_tests::server::{Launch, PATIENCE, Server};
+use mainstem_tests::server::{Launch, Server, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -38,9 +38,9 @@ fn get(server: &Server, path: &str) -> Result<(String, String)> {
     let address: SocketAddr = server.address("monitoring")?;
     let mut stream = TcpStream::connect(address)?;
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("an answer has a head")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("an answer has a head")?;
     Ok((
         head.lines().next().unwrap_or_default().to_owned(),
         body.to_owned(),
@@ -145,7 +145,7 @@ async fn connz_follows_a_connection_from_open_to_closed() -> Result<()> {
 
     let cid = connection["cid"].as_u64().context("an id")?;
     client.drain().await?;
-    let closed = timeout(PATIENCE, closed_connection(&server, cid)).await??;
+    let closed = timeout(WAIT_TIMEOUT, closed_connection(&server, cid)).await??;
     assert_eq!(closed["reason"], "Client Closed");
     assert!(closed["stop"].is_string());
     Ok(())
@@ -170,21 +170,21 @@ async fn subsz_lists_and_tests_subscriptions() -> Result<()> {
 }
 
 #[tokio::test]
-async fn bad_queries_and_unknown_paths() -> Result<()> {
+async fn bad_queries_and_unknown_paths_get_nats_server_errors() -> Result<()> {
     let server = start("")?;
-    let answer = |path: &str| get(&server, path).map(|(status, body)| (status[9..12].to_owned(), body));
-    assert_eq!(answer("/healthz")?, ("200".into(), r#"{"status":"ok"}"#.into()));
-    assert_eq!(answer("/nope")?, ("404".into(), "404 page not found\n".into()));
+    let fetch = |path: &str| get(&server, path).map(|(status, body)| (status[9..12].to_owned(), body));
+    assert_eq!(fetch("/healthz")?, ("200".into(), r#"{"status":"ok"}"#.into()));
+    assert_eq!(fetch("/nope")?, ("404".into(), "404 page not found\n".into()));
     assert_eq!(
-        answer("/connz?sort=bad")?,
+        fetch("/connz?sort=bad")?,
         ("400".into(), "invalid sorting option: bad".into())
     );
     assert_eq!(
-        answer("/connz?state=zz")?,
+        fetch("/connz?state=zz")?,
         ("400".into(), "Error decoding state for zz".into())
     );
     assert_eq!(
-        answer("/subsz?limit=x")?,
+        fetch("/subsz?limit=x")?,
         (
             "400".into(),
             r#"Error decoding int for 'limit': strconv.Atoi: parsing "x": invalid syntax"#.into()

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::server::Server;
 use mainstem_tests::watch::serve;
-use mainstem_tests::wire::{Message, PATIENCE, Wire};
+use mainstem_tests::wire::{Message, WAIT_TIMEOUT, Wire};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -24,16 +24,16 @@ const BATCH: u64 = 100;
 
 /// The outcome of one message, with its number.
 #[derive(Debug)]
-enum Fate {
+enum MemberOutcome {
     Delivered(u64),
     NoResponders(u64),
 }
 
 /// Reports the messages that a member received as delivered.
-async fn report(fates: &mpsc::Sender<Fate>, messages: Vec<Message>) -> Result<()> {
+async fn report(outcomes: &mpsc::Sender<MemberOutcome>, messages: Vec<Message>) -> Result<()> {
     for message in messages {
         let number = String::from_utf8(message.payload)?.parse()?;
-        fates.send(Fate::Delivered(number)).await?;
+        outcomes.send(MemberOutcome::Delivered(number)).await?;
     }
     Ok(())
 }
@@ -41,41 +41,41 @@ async fn report(fates: &mpsc::Sender<Fate>, messages: Vec<Message>) -> Result<()
 /// Repeatedly joins and leaves the group, on the same connection or a new one, and returns the number of cycles.
 ///
 /// Messages that the server assigned to this member are sent before the PONG that follows its UNSUB.
-async fn come_and_go(
+async fn join_and_leave(
     address: SocketAddr,
     member: u64,
-    fates: mpsc::Sender<Fate>,
+    outcomes: mpsc::Sender<MemberOutcome>,
     stop: Arc<AtomicBool>,
 ) -> Result<u64> {
     let mut wire = Wire::login(address, "").await?;
-    let mut times = 0;
+    let mut cycles = 0;
     while !stop.load(Ordering::Relaxed) {
         wire.send("SUB work group 1\r\n").await?;
-        for _ in 0..=times % (member + 1) {
-            report(&fates, wire.round_trip().await?).await?;
+        for _ in 0..=cycles % (member + 1) {
+            report(&outcomes, wire.round_trip().await?).await?;
         }
         wire.send("UNSUB 1\r\n").await?;
-        report(&fates, wire.round_trip().await?).await?;
+        report(&outcomes, wire.round_trip().await?).await?;
         // A message still in flight from another worker arrives before a second PONG, or not at all.
-        report(&fates, wire.round_trip().await?).await?;
-        times += 1;
-        if member.is_multiple_of(2) && times.is_multiple_of(8) {
+        report(&outcomes, wire.round_trip().await?).await?;
+        cycles += 1;
+        if member.is_multiple_of(2) && cycles.is_multiple_of(8) {
             wire = Wire::login(address, "").await?;
         }
     }
-    Ok(times)
+    Ok(cycles)
 }
 
 /// Remains in the group until the test ends.
-async fn stay(mut wire: Wire<TcpStream>, fates: mpsc::Sender<Fate>) -> Result<()> {
+async fn stay_subscribed(mut wire: Wire<TcpStream>, outcomes: mpsc::Sender<MemberOutcome>) -> Result<()> {
     while let Ok(message) = wire.message().await {
-        report(&fates, vec![message]).await?;
+        report(&outcomes, vec![message]).await?;
     }
     Ok(())
 }
 
 /// Publishes all messages with a reply subject, and reports those that get a no-responders reply.
-async fn request(address: SocketAddr, fates: mpsc::Sender<Fate>) -> Result<()> {
+async fn request(address: SocketAddr, outcomes: mpsc::Sender<MemberOutcome>) -> Result<()> {
     let mut wire = Wire::login(address, "").await?;
     wire.send("SUB answers.* 1\r\n").await?;
     for first in (0..MESSAGES).step_by(BATCH as usize) {
@@ -88,42 +88,44 @@ async fn request(address: SocketAddr, fates: mpsc::Sender<Fate>) -> Result<()> {
             })
             .collect();
         wire.send(batch).await?;
-        for answer in wire.round_trip().await? {
-            refused(&fates, &answer).await?;
+        for reply in wire.round_trip().await? {
+            report_no_responders(&outcomes, &reply).await?;
         }
     }
     // Replies from the other worker may follow the last PONG. The test aborts this task once every message has an outcome.
     loop {
-        refused(&fates, &wire.message().await?).await?;
+        report_no_responders(&outcomes, &wire.message().await?).await?;
     }
 }
 
-async fn refused(fates: &mpsc::Sender<Fate>, answer: &Message) -> Result<()> {
-    ensure!(answer.headers.starts_with(b"NATS/1.0 503"), "{answer:?}");
-    let number = answer.subject.strip_prefix("answers.").context("a number")?;
-    Ok(fates.send(Fate::NoResponders(number.parse()?)).await?)
+async fn report_no_responders(outcomes: &mpsc::Sender<MemberOutcome>, reply: &Message) -> Result<()> {
+    ensure!(reply.headers.starts_with(b"NATS/1.0 503"), "{reply:?}");
+    let number = reply.subject.strip_prefix("answers.").context("a number")?;
+    Ok(outcomes
+        .send(MemberOutcome::NoResponders(number.parse()?))
+        .await?)
 }
 
 /// Waits until every message has an outcome, and returns the delivered and refused counts. Fails if a message has two outcomes.
-async fn account(fates: &mut mpsc::Receiver<Fate>) -> Result<(u64, u64)> {
+async fn collect_outcomes(outcomes: &mut mpsc::Receiver<MemberOutcome>) -> Result<(u64, u64)> {
     let (mut delivered, mut refused) = (0, 0);
-    let mut known: HashMap<u64, Fate> = HashMap::new();
+    let mut known: HashMap<u64, MemberOutcome> = HashMap::new();
     while (known.len() as u64) < MESSAGES {
-        let fate = timeout(PATIENCE, fates.recv())
+        let outcome = timeout(WAIT_TIMEOUT, outcomes.recv())
             .await
             .with_context(|| format!("{} of {MESSAGES} are accounted for", known.len()))?;
-        let fate = fate.context("everybody left")?;
-        let number = match fate {
-            Fate::Delivered(number) => {
+        let outcome = outcome.context("everybody left")?;
+        let number = match outcome {
+            MemberOutcome::Delivered(number) => {
                 delivered += 1;
                 number
             }
-            Fate::NoResponders(number) => {
+            MemberOutcome::NoResponders(number) => {
                 refused += 1;
                 number
             }
         };
-        if let Some(other) = known.insert(number, fate) {
+        if let Some(other) = known.insert(number, outcome) {
             anyhow::bail!("message {number}: {other:?} and {:?}", known.get(&number));
         }
     }
@@ -131,31 +133,31 @@ async fn account(fates: &mut mpsc::Receiver<Fate>) -> Result<(u64, u64)> {
 }
 
 /// Runs the publisher and the members. Returns the delivered and refused counts.
-async fn churn(server: &Server, somebody_stays: bool) -> Result<(u64, u64)> {
+async fn churn(server: &Server, with_permanent_member: bool) -> Result<(u64, u64)> {
     let address = server.nats_address()?;
-    let (sender, mut fates) = mpsc::channel(1024);
+    let (sender, mut outcomes) = mpsc::channel(1024);
     let stop = Arc::new(AtomicBool::new(false));
     let mut others = JoinSet::new();
-    if somebody_stays {
+    if with_permanent_member {
         let mut wire = Wire::login(address, "").await?;
         wire.send("SUB work group 1\r\n").await?;
         wire.round_trip().await?;
-        others.spawn(stay(wire, sender.clone()));
+        others.spawn(stay_subscribed(wire, sender.clone()));
     }
     let mut members = JoinSet::new();
     for member in 0..MEMBERS {
-        members.spawn(come_and_go(address, member, sender.clone(), Arc::clone(&stop)));
+        members.spawn(join_and_leave(address, member, sender.clone(), Arc::clone(&stop)));
     }
     others.spawn(request(address, sender));
-    let counts = account(&mut fates).await?;
+    let counts = collect_outcomes(&mut outcomes).await?;
     stop.store(true, Ordering::Relaxed);
-    let mut times = 0;
+    let mut cycles = 0;
     while let Some(member) = members.join_next().await {
-        times += member??;
+        cycles += member??;
     }
-    ensure!(times > MEMBERS, "nobody came and went");
+    ensure!(cycles > MEMBERS, "nobody came and went");
     others.shutdown().await;
-    let late = fates.recv().await;
+    let late = outcomes.recv().await;
     ensure!(late.is_none(), "after all: {late:?}");
     Ok(counts)
 }

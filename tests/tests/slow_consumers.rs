@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::server::Server;
-use mainstem_tests::watch::{figure, json, memory, start, until};
-use mainstem_tests::wire::{PATIENCE, Wire, publication};
+use mainstem_tests::watch::{json, memory, read_stat, start, until};
+use mainstem_tests::wire::{WAIT_TIMEOUT, Wire, encode_publish};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
@@ -18,7 +18,7 @@ const PAYLOAD_BYTES: usize = 32 << 10;
 const WINDOW: usize = 32;
 
 /// Connects a subscriber that never reads. Its receive buffer is small, so the kernel absorbs little data.
-async fn deaf_subscriber(server: &Server, fields: &str, subject: &str) -> Result<Wire<TcpStream>> {
+async fn stalled_subscriber(server: &Server, fields: &str, subject: &str) -> Result<Wire<TcpStream>> {
     let socket = TcpSocket::new_v4()?;
     socket.set_recv_buffer_size(8 << 10)?;
     let mut wire = Wire::new(socket.connect(server.nats_address()?).await?);
@@ -34,7 +34,7 @@ async fn stream(publisher: &mut Wire<TcpStream>, reader: &mut Wire<TcpStream>, c
         let sent: Vec<Vec<u8>> = (first..first + WINDOW).map(numbered).collect();
         let batch: Vec<u8> = sent
             .iter()
-            .flat_map(|payload| publication("feed", payload))
+            .flat_map(|payload| encode_publish("feed", payload))
             .collect();
         let read = async {
             for payload in &sent {
@@ -54,21 +54,21 @@ fn numbered(number: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn who_never_reads_is_cut_and_nobody_else() -> Result<()> {
+async fn only_slow_consumers_are_disconnected() -> Result<()> {
     let server = start(&format!("max_pending: 4MB\n{ACCOUNTS}"))?;
     let address = server.nats_address()?;
-    let mut deaf = Vec::new();
+    let mut stalled = Vec::new();
     // More subscribers than workers, so some share the publisher's worker and some do not.
     for _ in 0..4 {
-        deaf.push(deaf_subscriber(&server, USER_A, "feed").await?);
+        stalled.push(stalled_subscriber(&server, USER_A, "feed").await?);
     }
     let mut publisher = Wire::login(address, USER_A).await?;
     let mut reader = Wire::login(address, USER_A).await?;
     reader.send("SUB feed 1\r\n").await?;
     reader.round_trip().await?;
-    let mut elsewhere = Wire::login(address, USER_B).await?;
-    elsewhere.send("SUB feed 1\r\n").await?;
-    elsewhere.round_trip().await?;
+    let mut other_account = Wire::login(address, USER_B).await?;
+    other_account.send("SUB feed 1\r\n").await?;
+    other_account.round_trip().await?;
 
     let before = memory(&server)?.resident;
     stream(&mut publisher, &mut reader, 4096).await?;
@@ -87,13 +87,13 @@ async fn who_never_reads_is_cut_and_nobody_else() -> Result<()> {
             "{connection}"
         );
     }
-    for mut cut in deaf {
+    for mut closed_client in stalled {
         // Data in the kernel's buffers can still be read. EOF follows, possibly in the middle of a message.
-        let rest = async { while let Ok(Some(_)) = cut.next().await {} };
-        timeout(PATIENCE, rest).await.context("it was not closed")?;
+        let rest = async { while let Ok(Some(_)) = closed_client.next().await {} };
+        timeout(WAIT_TIMEOUT, rest).await.context("it was not closed")?;
     }
     ensure!(
-        elsewhere.round_trip().await?.is_empty(),
+        other_account.round_trip().await?.is_empty(),
         "a message of another account"
     );
     publisher.publish("feed", "after").await?;
@@ -102,9 +102,9 @@ async fn who_never_reads_is_cut_and_nobody_else() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_socket_that_stays_full_is_cut_at_the_write_deadline() -> Result<()> {
+async fn a_full_socket_is_closed_at_the_write_deadline() -> Result<()> {
     let server = start("write_deadline: \"2s\"")?;
-    let deaf = deaf_subscriber(&server, "", "feed").await?;
+    let stalled = stalled_subscriber(&server, "", "feed").await?;
     let address = server.nats_address()?;
     let mut publisher = Wire::login(address, "").await?;
     let mut reader = Wire::login(address, "").await?;
@@ -120,36 +120,36 @@ async fn a_socket_that_stays_full_is_cut_at_the_write_deadline() -> Result<()> {
         closed["connections"][0]["reason"],
         "Slow Consumer (Write Deadline)"
     );
-    assert_eq!(figure(&server, "/varz", "slow_consumers")?, 1);
-    drop(deaf);
+    assert_eq!(read_stat(&server, "/varz", "slow_consumers")?, 1);
+    drop(stalled);
     stream(&mut publisher, &mut reader, WINDOW).await
 }
 
 #[tokio::test]
-async fn who_never_reads_answers_to_its_own_requests_is_cut_too() -> Result<()> {
+async fn a_client_that_never_reads_its_own_messages_is_disconnected() -> Result<()> {
     let server = start("max_pending: 1MB\nwrite_deadline: \"500ms\"")?;
-    let mut deaf = deaf_subscriber(&server, "", "echo").await?;
+    let mut stalled = stalled_subscriber(&server, "", "echo").await?;
     let mut other = Wire::login(server.nats_address()?, "").await?;
-    let echo = publication("echo", numbered(0));
+    let echo = encode_publish("echo", numbered(0));
     // The client publishes to itself until the broker disconnects it.
-    let flood = async { while deaf.send(&echo).await.is_ok() {} };
-    timeout(PATIENCE, flood).await.context("it is still served")?;
+    let flood = async { while stalled.send(&echo).await.is_ok() {} };
+    timeout(WAIT_TIMEOUT, flood).await.context("it is still served")?;
     until(&server, "/varz", |varz| varz["slow_consumers"] == 1).await?;
     other.round_trip().await?;
     Ok(())
 }
 
 /// Repeats `commands` without reading the responses, and expects the broker to disconnect the client with bounded memory use.
-async fn never_reads_what_it_causes(config: &str, before: &str, commands: &str) -> Result<()> {
+async fn flood_without_reading(config: &str, setup: &str, commands: &str) -> Result<()> {
     let server = start(&format!("max_pending: 1MB\nwrite_deadline: \"500ms\"\n{config}"))?;
     let address = server.nats_address()?;
     let mut other = Wire::login(address, USER_A).await?;
-    let mut deaf = deaf_subscriber(&server, USER_A, "unused").await?;
-    deaf.send(before).await?;
+    let mut stalled = stalled_subscriber(&server, USER_A, "unused").await?;
+    stalled.send(setup).await?;
     let grown_from = memory(&server)?.resident;
     let many = commands.repeat((256 << 10) / commands.len());
-    let flood = async { while deaf.send(&many).await.is_ok() {} };
-    timeout(PATIENCE, flood).await.context("it is still served")?;
+    let flood = async { while stalled.send(&many).await.is_ok() {} };
+    timeout(WAIT_TIMEOUT, flood).await.context("it is still served")?;
     until(&server, "/varz", |varz| varz["slow_consumers"] == 1).await?;
     let grown = memory(&server)?.peak.saturating_sub(grown_from);
     ensure!(grown < 32 << 20, "grew by {grown} bytes");
@@ -157,23 +157,23 @@ async fn never_reads_what_it_causes(config: &str, before: &str, commands: &str) 
 }
 
 #[tokio::test]
-async fn pongs_that_nobody_reads_are_bounded() -> Result<()> {
-    never_reads_what_it_causes("", "", "PING\r\n").await
+async fn unread_pongs_are_bounded() -> Result<()> {
+    flood_without_reading("", "", "PING\r\n").await
 }
 
 #[tokio::test]
-async fn acknowledgements_that_nobody_reads_are_bounded() -> Result<()> {
+async fn unread_acknowledgements_are_bounded() -> Result<()> {
     let verbose = format!("CONNECT {{\"verbose\":true,{USER_A}}}\r\n");
-    never_reads_what_it_causes("", &verbose, "PUB a 0\r\n\r\n").await
+    flood_without_reading("", &verbose, "PUB a 0\r\n\r\n").await
 }
 
 #[tokio::test]
-async fn errors_that_nobody_reads_are_bounded() -> Result<()> {
+async fn unread_errors_are_bounded() -> Result<()> {
     let config = "authorization { users [ {user: a, password: p, permissions: { subscribe: unused } } ] }";
-    never_reads_what_it_causes(config, "", "SUB a 2\r\n").await
+    flood_without_reading(config, "", "SUB a 2\r\n").await
 }
 
 #[tokio::test]
-async fn no_responders_that_nobody_reads_are_bounded() -> Result<()> {
-    never_reads_what_it_causes("", "SUB r 2\r\n", "PUB nobody r 0\r\n\r\n").await
+async fn unread_no_responders_replies_are_bounded() -> Result<()> {
+    flood_without_reading("", "SUB r 2\r\n", "PUB nobody r 0\r\n\r\n").await
 }

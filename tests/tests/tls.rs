@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// The first bytes of a ClientHello.
-const HALF_A_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
+const PARTIAL_CLIENT_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
 
 /// Sends a message in each direction between two clients.
 async fn exchange<A, B>(one: &mut Wire<A>, other: &mut Wire<B>) -> Result<()>
@@ -43,13 +43,13 @@ fn user_of(server: &Server, name: &str) -> Result<String> {
 #[tokio::test]
 async fn tls_starts_after_info() -> Result<()> {
     let authority = Authority::new()?;
-    let server = start(&authority.block(""))?;
+    let server = start(&authority.tls_block(""))?;
     let address = server.nats_address()?;
     let mut plain = Wire::open(address).await?;
     let info = plain.info().await?;
     assert_eq!(info["tls_required"], true, "{info}");
-    let mut one: TlsWire = Wire::new(authority.secure(plain.into_stream(), None).await?);
-    one.hello("").await?;
+    let mut one: TlsWire = Wire::new(authority.connect_tls(plain.into_stream(), None).await?);
+    one.send_connect("").await?;
     let mut other = authority.login(address, None, "").await?;
     exchange(&mut one, &mut other).await?;
     // A client that sends plaintext instead of a handshake is not served.
@@ -66,7 +66,7 @@ async fn tls_starts_after_info() -> Result<()> {
 #[tokio::test]
 async fn slow_handshakes_do_not_keep_others_out() -> Result<()> {
     let authority = Authority::new()?;
-    let server = start(&authority.block(""))?;
+    let server = start(&authority.tls_block(""))?;
     let address = server.nats_address()?;
     let files = open_files(&server)?;
     let mut slow = Vec::new();
@@ -75,7 +75,7 @@ async fn slow_handshakes_do_not_keep_others_out() -> Result<()> {
         wire.info().await?;
         let mut stream = wire.into_stream();
         if number % 2 == 1 {
-            stream.write_all(HALF_A_HELLO).await?;
+            stream.write_all(PARTIAL_CLIENT_HELLO).await?;
         }
         slow.push(stream);
     }
@@ -93,21 +93,21 @@ async fn slow_handshakes_do_not_keep_others_out() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_handshake_that_takes_too_long_is_cut() -> Result<()> {
+async fn a_slow_handshake_times_out() -> Result<()> {
     let authority = Authority::new()?;
-    let server = start(&authority.block("timeout: 2").replace("timeout: 30, ", ""))?;
+    let server = start(&authority.tls_block("timeout: 2").replace("timeout: 30, ", ""))?;
     let address = server.nats_address()?;
     let mut silent = Wire::open(address).await?;
     silent.info().await?;
-    assert_eq!(silent.end().await?, [""; 0]);
+    assert_eq!(silent.await_close().await?, [""; 0]);
     authority.login(address, None, "").await?;
     Ok(())
 }
 
 #[tokio::test]
-async fn verify_wants_a_certificate_of_the_authority() -> Result<()> {
+async fn verify_requires_a_certificate_from_the_ca() -> Result<()> {
     let authority = Authority::new()?;
-    let server = start(&authority.block("verify: true"))?;
+    let server = start(&authority.tls_block("verify: true"))?;
     let address = server.nats_address()?;
     let good = authority.issue("good", None)?;
     let stranger = Authority::new()?.issue("good", None)?;
@@ -126,16 +126,16 @@ async fn verify_wants_a_certificate_of_the_authority() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_reload_closes_who_is_not_pinned_any_more() -> Result<()> {
+async fn a_reload_disconnects_clients_with_unpinned_certificates() -> Result<()> {
     let authority = Authority::new()?;
-    let server = start(&authority.block("verify: true"))?;
+    let server = start(&authority.tls_block("verify: true"))?;
     let bob = authority.issue("bob", None)?;
     let mut inside = authority.login(server.nats_address()?, Some(&bob), "").await?;
     let pins = format!("verify: true, pinned_certs: [{:?}]", "0".repeat(64));
-    let config = format!("http: \"127.0.0.1:-1\"\n{}", authority.block(&pins));
-    std::fs::write(server.folder().join("server.conf"), config)?;
+    let config = format!("http: \"127.0.0.1:-1\"\n{}", authority.tls_block(&pins));
+    std::fs::write(server.dir().join("server.conf"), config)?;
     server.signal(Signal::HUP)?;
-    assert_eq!(inside.end().await?, ["Authorization Violation"]);
+    assert_eq!(inside.await_close().await?, ["Authorization Violation"]);
     Ok(())
 }
 
@@ -146,12 +146,12 @@ async fn verify_and_map_makes_the_certificate_a_user() -> Result<()> {
         "{}\nauthorization {{ users [ \
             {{user: \"anna@example.com\", permissions: {{ publish: allowed }} }}, \
             {{user: \"CN=bert\"}} ] }}",
-        authority.block("verify_and_map: true")
+        authority.tls_block("verify_and_map: true")
     ))?;
     let address = server.nats_address()?;
     let anna = authority.issue("whoever", Some("anna@example.com"))?;
     let bert = authority.issue("bert", None)?;
-    let nobody = authority.issue("nobody", None)?;
+    let unmapped = authority.issue("nobody", None)?;
     let mut anna = authority
         .login(address, Some(&anna), r#""name":"by e-mail""#)
         .await?;
@@ -167,22 +167,22 @@ async fn verify_and_map_makes_the_certificate_a_user() -> Result<()> {
     anna.publish("allowed", "x").await?;
     assert_eq!(bert.message().await?.subject, "allowed");
     ensure!(
-        authority.login(address, Some(&nobody), "").await.is_err(),
+        authority.login(address, Some(&unmapped), "").await.is_err(),
         "a certificate that names no user"
     );
     Ok(())
 }
 
 #[tokio::test]
-async fn handshake_first_says_nothing_in_clear_text() -> Result<()> {
+async fn handshake_first_sends_no_plaintext() -> Result<()> {
     let authority = Authority::new()?;
-    let server = start(&authority.block("handshake_first: true"))?;
+    let server = start(&authority.tls_block("handshake_first: true"))?;
     let address = server.nats_address()?;
     let mut wires = Vec::new();
     for _ in 0..2 {
         let stream = TcpStream::connect(address).await?;
         // If the server sent INFO first, the handshake would parse it as a ServerHello and fail.
-        let mut wire = Wire::new(authority.secure(stream, None).await?);
+        let mut wire = Wire::new(authority.connect_tls(stream, None).await?);
         let info = wire.connect("").await?;
         assert_eq!(info["tls_required"], true);
         wires.push(wire);
@@ -196,10 +196,10 @@ async fn handshake_first_says_nothing_in_clear_text() -> Result<()> {
 #[tokio::test]
 async fn handshake_first_with_a_delay_serves_both_kinds() -> Result<()> {
     let authority = Authority::new()?;
-    let server = start(&authority.block("handshake_first: \"100ms\""))?;
+    let server = start(&authority.tls_block("handshake_first: \"100ms\""))?;
     let address = server.nats_address()?;
     let first = TcpStream::connect(address).await?;
-    let mut first = Wire::new(authority.secure(first, None).await?);
+    let mut first = Wire::new(authority.connect_tls(first, None).await?);
     first.connect("").await?;
     let mut after_info = authority.login(address, None, "").await?;
     exchange(&mut first, &mut after_info).await
@@ -208,7 +208,7 @@ async fn handshake_first_with_a_delay_serves_both_kinds() -> Result<()> {
 #[tokio::test]
 async fn allow_non_tls_serves_both_on_one_port() -> Result<()> {
     let authority = Authority::new()?;
-    let server = start(&format!("allow_non_tls: true\n{}", authority.block("")))?;
+    let server = start(&format!("allow_non_tls: true\n{}", authority.tls_block("")))?;
     let address = server.nats_address()?;
     let mut clear = Wire::open(address).await?;
     let info = clear.connect("").await?;
@@ -221,21 +221,21 @@ async fn allow_non_tls_serves_both_on_one_port() -> Result<()> {
 }
 
 #[tokio::test]
-async fn who_is_refused_in_the_middle_of_a_payload_reads_why() -> Result<()> {
+async fn a_client_refused_mid_payload_receives_the_error() -> Result<()> {
     let authority = Authority::new()?;
-    let server = start(&format!("{}\nmax_payload: 1000", authority.block("")))?;
+    let server = start(&format!("{}\nmax_payload: 1000", authority.tls_block("")))?;
     let mut wire = authority.login(server.nats_address()?, None, "").await?;
     wire.send("PUB a 1000000\r\n").await?;
     until(&server, "/varz", |varz| varz["connections"] == 0).await?;
     wire.send(vec![b'x'; 1_000_000]).await?;
-    assert_eq!(wire.end().await?, ["Maximum Payload Violation"]);
+    assert_eq!(wire.await_close().await?, ["Maximum Payload Violation"]);
     Ok(())
 }
 
 #[tokio::test]
 async fn broken_records_end_their_own_connection() -> Result<()> {
     let authority = Authority::new()?;
-    let server = start(&authority.block(""))?;
+    let server = start(&authority.tls_block(""))?;
     let address = server.nats_address()?;
     let mut one = authority.login(address, None, "").await?;
     let mut other = authority.login(address, None, "").await?;

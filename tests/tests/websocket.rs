@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::binaries;
-use mainstem_tests::server::{Launch, PATIENCE, Server};
+use mainstem_tests::server::{Launch, Server, WAIT_TIMEOUT};
 
 const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: here\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
@@ -17,11 +17,11 @@ const CLOSE: u8 = 0x88;
 const MASKED: u8 = 0x80;
 const NO_MASK: [u8; 4] = [0; 4];
 /// The longest payload whose length fits in one byte. Longer ones in these tests fit in two.
-const SHORT_BYTES: u8 = 125;
+const MAX_SHORT_PAYLOAD: u8 = 125;
 
 fn connect(server: &Server) -> Result<TcpStream> {
     let mut stream = TcpStream::connect(server.address("websocket")?)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     stream.write_all(UPGRADE.as_bytes())?;
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -38,7 +38,9 @@ fn byte(stream: &mut TcpStream) -> Result<u8> {
 }
 
 fn send(stream: &mut TcpStream, text: &str) -> Result<()> {
-    let len = u8::try_from(text.len()).ok().filter(|len| *len <= SHORT_BYTES);
+    let len = u8::try_from(text.len())
+        .ok()
+        .filter(|len| *len <= MAX_SHORT_PAYLOAD);
     stream.write_all(&[BINARY, MASKED | len.context("a short message")?])?;
     stream.write_all(&NO_MASK)?;
     Ok(stream.write_all(text.as_bytes())?)
@@ -47,7 +49,7 @@ fn send(stream: &mut TcpStream, text: &str) -> Result<()> {
 fn receive(stream: &mut TcpStream) -> Result<String> {
     ensure!(byte(stream)? == BINARY, "not a binary message");
     let len = match byte(stream)? {
-        short @ ..=SHORT_BYTES => u16::from(short),
+        short @ ..=MAX_SHORT_PAYLOAD => u16::from(short),
         _ => u16::from_be_bytes([byte(stream)?, byte(stream)?]),
     };
     let mut payload = vec![0; len.into()];
@@ -69,7 +71,7 @@ fn info_does_not_wait_for_the_first_ping() -> Result<()> {
 }
 
 #[test]
-fn who_is_refused_in_the_middle_of_a_payload_reads_why() -> Result<()> {
+fn a_client_refused_mid_payload_receives_the_error() -> Result<()> {
     let config = "max_payload: 1000\nwebsocket { listen: \"127.0.0.1:-1\", no_tls: true }";
     let server = Launch::nats_server(&binaries::broker()?, config)?.start()?;
     let mut stream = connect(&server)?;

@@ -87,11 +87,11 @@ impl Address {
             Some(_) => bail!("the scheme must be {protocol}://"),
         };
         let rest = rest.strip_suffix('/').unwrap_or(rest);
-        let (login, place) = match rest.rsplit_once('@') {
+        let (login, host_and_port) = match rest.rsplit_once('@') {
             None => (Login::None, rest),
-            Some((login, place)) => (parse_login(login)?, place),
+            Some((login, host_and_port)) => (parse_login(login)?, host_and_port),
         };
-        let (host, port) = split_port(place);
+        let (host, port) = split_port(host_and_port);
         let Ok(port) = port.map_or(Ok(default_port), str::parse) else {
             bail!("the port must be a number up to 65535");
         };
@@ -106,13 +106,16 @@ impl Address {
     }
 }
 
-fn split_port(place: &str) -> (&str, Option<&str>) {
-    if let Some((host, rest)) = place.strip_prefix('[').and_then(|place| place.split_once(']')) {
+fn split_port(host_and_port: &str) -> (&str, Option<&str>) {
+    if let Some((host, rest)) = host_and_port
+        .strip_prefix('[')
+        .and_then(|host_and_port| host_and_port.split_once(']'))
+    {
         return (host, rest.strip_prefix(':'));
     }
-    place
+    host_and_port
         .rsplit_once(':')
-        .map_or((place, None), |(host, port)| (host, Some(port)))
+        .map_or((host_and_port, None), |(host, port)| (host, Some(port)))
 }
 
 fn parse_login(login: &str) -> Result<Login> {
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn brokers_of_mqtt_have_their_own_scheme_and_port() {
+    fn mqtt_urls_have_their_own_scheme_and_default_port() {
         let address = Address::parse_mqtt("mqtt://u:p@h").unwrap();
         assert_eq!((address.host.as_str(), address.port), ("h", 1883));
         let error = Address::parse_mqtt("nats://h").unwrap_err().to_string();

@@ -10,7 +10,7 @@ use crate::compare;
 use crate::kafka::args::Kafka;
 use crate::mqtt::{Qos, WINDOW, parse_qos};
 use crate::stored::Limits;
-use crate::units::{Sides, parse_bytes, parse_duration};
+use crate::units::{ClientCounts, parse_bytes, parse_duration};
 
 /// Measure a broker of NATS, MQTT, AMQP or Kafka with a load that costs less than the broker.
 #[derive(Clone, Debug, clap::Args)]
@@ -45,7 +45,7 @@ pub(crate) enum Work {
     /// N publishers to M subscribers, one subject per pair
     Pubsub {
         #[arg(value_name = "N:M", default_value = "1:1")]
-        sides: Sides,
+        sides: ClientCounts,
         /// All on one subject: each subscriber gets the messages of all publishers
         #[arg(long)]
         one_subject: bool,
@@ -66,7 +66,7 @@ pub(crate) enum Work {
     /// N publishers to M members of queue groups
     Queue {
         #[arg(value_name = "N:M", default_value = "1:4")]
-        sides: Sides,
+        sides: ClientCounts,
         /// Number of queue groups to spread the members over
         #[arg(long, default_value_t = 1)]
         groups: usize,
@@ -78,7 +78,7 @@ pub(crate) enum Work {
     /// N requesters, each with one request in flight, to M responders
     Request {
         #[arg(value_name = "N:M", default_value = "1:1")]
-        sides: Sides,
+        sides: ClientCounts,
         /// Payload size of requests and replies
         #[arg(long, value_name = "bytes", default_value = "128", value_parser = parse_bytes)]
         size: usize,
@@ -90,7 +90,7 @@ pub(crate) enum Work {
     /// Latency of N publishers to M subscribers at a fixed rate (open loop)
     Latency {
         #[arg(value_name = "N:M", default_value = "1:1")]
-        sides: Sides,
+        sides: ClientCounts,
         /// Total messages per second across all publishers
         #[arg(long, default_value_t = 10_000)]
         rate: u64,
@@ -138,7 +138,7 @@ pub(crate) enum Work {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
-        kept: Kept,
+        storage: StorageArgs,
     },
     /// Put values into a key-value bucket
     Put {
@@ -155,7 +155,7 @@ pub(crate) enum Work {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
-        kept: Kept,
+        storage: StorageArgs,
     },
     /// Get values from a key-value bucket
     Get {
@@ -166,7 +166,7 @@ pub(crate) enum Work {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
-        kept: Kept,
+        storage: StorageArgs,
     },
     /// Read a stream of --stored messages in order
     Replay {
@@ -176,7 +176,7 @@ pub(crate) enum Work {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
-        kept: Kept,
+        storage: StorageArgs,
     },
     /// Pull --stored messages and acknowledge each
     Pull {
@@ -188,7 +188,7 @@ pub(crate) enum Work {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
-        kept: Kept,
+        storage: StorageArgs,
     },
     /// Create N streams and hold them
     Streams {
@@ -197,7 +197,7 @@ pub(crate) enum Work {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
-        kept: Kept,
+        storage: StorageArgs,
     },
     /// Kill (SIGKILL) a stream's leader and measure the failover time
     ///
@@ -206,7 +206,7 @@ pub(crate) enum Work {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
-        kept: Kept,
+        storage: StorageArgs,
     },
     /// Measure an MQTT broker
     Mqtt {
@@ -233,7 +233,7 @@ pub(crate) enum Mqtt {
     /// N publishers to M subscribers, one topic per pair
     Pubsub {
         #[arg(value_name = "N:M", default_value = "1:1")]
-        sides: Sides,
+        sides: ClientCounts,
         /// QoS for publishing and subscribing
         #[arg(long, value_name = "0|1|2", default_value = "0", value_parser = parse_qos)]
         qos: Qos,
@@ -350,7 +350,7 @@ pub(crate) struct Volume {
 
 /// What the server keeps.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Kept {
+pub(crate) struct StorageArgs {
     /// Payload
     #[arg(long, value_name = "bytes", default_value = "128", value_parser = parse_bytes)]
     pub(crate) size: usize,

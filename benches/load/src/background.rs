@@ -5,7 +5,7 @@ use std::io::Write as _;
 use anyhow::Result;
 
 use crate::connection::Connection;
-use crate::keeper::Keeper;
+use crate::holder::ConnectionHolder;
 use crate::target::Target;
 
 /// Number of background subscriptions and of the connections that hold them.
@@ -25,14 +25,14 @@ impl Background {
     ///
     /// # Errors
     /// The server refuses.
-    pub fn subscribe(self, target: &Target) -> Result<Option<Keeper>> {
+    pub fn subscribe(self, target: &Target) -> Result<Option<ConnectionHolder>> {
         if self.subscriptions == 0 {
             return Ok(None);
         }
         let count = self.connections.clamp(1, self.subscriptions);
         let connections: Result<Vec<Connection>> =
             (0..count).map(|first| self.open(target, first, count)).collect();
-        Keeper::hold(connections?).map(Some)
+        ConnectionHolder::hold(connections?).map(Some)
     }
 
     fn open(self, target: &Target, first: usize, step: usize) -> Result<Connection> {
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_are_alike() {
+    fn subscriptions_are_distinct() {
         let lines: HashSet<String> = (0..10_000).map(subscribe_line).collect();
         assert_eq!(lines.len(), 10_000);
         assert_eq!(subscribe_line(0), "SUB other.0.* 1\r\n");

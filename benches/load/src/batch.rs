@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn subjects_take_turns() {
+    fn subjects_are_used_round_robin() {
         let batch = Batch::new(&["a".to_owned(), "b".to_owned()], 0, 50);
         assert_eq!(
             batch.next(0, u64::MAX),
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_next_goes_round_and_stops() {
+    fn next_wraps_around_and_stops_at_the_limit() {
         let batch = Batch::new(&["a".to_owned()], 2, 26);
         assert_eq!(batch.next(20, u64::MAX), b"2\r\nxx\r\n".split_at(1).1);
         assert_eq!(batch.next(26, u64::MAX).len(), 26);

@@ -13,7 +13,7 @@ use crate::input::Input;
 use crate::target::Target;
 
 /// Socket read and write timeout.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Initial receive buffer size; small, because there may be 15,000 connections.
 pub const INPUT_BYTES: usize = 2 << 10;
@@ -26,8 +26,8 @@ pub fn dial(address: &Address) -> Result<TcpStream> {
     let stream = TcpStream::connect((address.host.as_str(), address.port))
         .with_context(|| format!("cannot connect to {}:{}", address.host, address.port))?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(SOCKET_TIMEOUT))?;
+    stream.set_write_timeout(Some(SOCKET_TIMEOUT))?;
     Ok(stream)
 }
 
@@ -54,7 +54,7 @@ impl Connection {
     ///
     /// # Errors
     /// The server does not speak NATS, or the connection broke.
-    pub fn greet(&mut self, address: &Address, commands: &[u8]) -> Result<()> {
+    pub fn send_connect(&mut self, address: &Address, commands: &[u8]) -> Result<()> {
         self.await_frame("INFO", |frame| matches!(frame, Frame::Info(_)))?;
         let mut out = format!("CONNECT {}\r\n", connect_options(&address.login)).into_bytes();
         out.extend_from_slice(commands);
@@ -68,7 +68,7 @@ impl Connection {
     /// The server is unreachable, or refuses.
     pub fn open(address: &Address, commands: &[u8]) -> Result<Self> {
         let mut connection = Self::dial(address)?;
-        connection.greet(address, commands)?;
+        connection.send_connect(address, commands)?;
         connection.await_pong()?;
         Ok(connection)
     }
@@ -84,17 +84,17 @@ impl Connection {
         mut commands: impl FnMut(usize) -> Vec<u8>,
         mut opened: impl FnMut(usize),
     ) -> Result<Vec<Self>> {
-        const AT_A_TIME: usize = 256;
+        const CONNECT_BATCH: usize = 256;
         let mut all = Vec::with_capacity(count);
         while all.len() < count {
             let first = all.len();
-            let last = count.min(first + AT_A_TIME);
+            let last = count.min(first + CONNECT_BATCH);
             for index in first..last {
                 let connection = Self::dial(target.address(index));
                 all.push(connection.with_context(|| format!("connection {} of {count}", index + 1))?);
             }
             for (index, connection) in all.iter_mut().enumerate().skip(first) {
-                connection.greet(target.address(index), &commands(index))?;
+                connection.send_connect(target.address(index), &commands(index))?;
             }
             // A server may send a second INFO after its first PONG. A second round trip consumes it, so that callers that count
             // bytes receive only messages.

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_frames_are_found() {
+    fn only_complete_frames_are_returned() {
         check(b"PING\r\n", Frame::Ping);
         check(b"PONG\r\n", Frame::Pong);
         check(b"+OK\r\n", Frame::Ok);

@@ -7,11 +7,11 @@ use anyhow::Result;
 use crate::Target;
 use crate::amqp;
 use crate::connection::Connection;
+use crate::holder::ConnectionHolder;
 use crate::kafka;
-use crate::keeper::Keeper;
 use crate::meter::Meter;
 use crate::mqtt::{Client, Qos};
-use crate::poll::{nap, nap_until};
+use crate::poll::{sleep, sleep_until};
 use crate::progress::{Progress, TICK};
 use crate::protocol::Protocol;
 use crate::report::{self, Report, Unit};
@@ -39,24 +39,24 @@ impl Idle {
         let work = self.title();
         progress.begin(&work, Some(self.connections as u64));
         let started = Instant::now();
-        let keeper = self.open(target, progress)?;
+        let holder = self.open(target, progress)?;
         let open_seconds = started.elapsed().as_secs_f64();
         let meter = Meter::start(&target.server_pids)?;
         let until = meter.started + self.duration;
         progress.begin("holding", None);
         while Instant::now() + TICK < until {
-            nap(TICK);
-            progress.at((self.connections - keeper.cut()) as u64);
+            sleep(TICK);
+            progress.set_position((self.connections - holder.closed_count()) as u64);
         }
-        nap_until(until);
-        let cut = keeper.cut();
+        sleep_until(until);
+        let closed = holder.closed_count();
         let mut report = Report {
             work,
             unit: Unit::Connection,
-            lost: cut as u64,
+            lost: closed as u64,
             ..Report::default()
         };
-        let held = (self.connections - cut) as u64;
+        let held = (self.connections - closed) as u64;
         meter.stop(Instant::now(), held, &mut report)?;
         report.idle = Some(report::Idle {
             opened: self.connections as u64,
@@ -64,39 +64,39 @@ impl Idle {
             open_seconds,
             resident_bytes_each: before
                 .zip(memory(target)?)
-                .map(|(before, after)| each(before, after, held)),
+                .map(|(before, after)| growth_per_item(before, after, held)),
         });
         Ok(report)
     }
 
-    fn open(&self, target: &Target, progress: &Progress) -> Result<Keeper> {
+    fn open(&self, target: &Target, progress: &Progress) -> Result<ConnectionHolder> {
         let Self {
             connections, subject, ..
         } = self;
-        let opened = |count| progress.at(count as u64);
+        let opened = |count| progress.set_position(count as u64);
         match self.protocol {
             Protocol::Nats => {
                 let commands = |index| format!("SUB {subject}.{index} 1\r\n").into_bytes();
-                Keeper::hold(Connection::open_many(target, *connections, commands, opened)?)
+                ConnectionHolder::hold(Connection::open_many(target, *connections, commands, opened)?)
             }
             Protocol::Amqp => {
                 let clients = (0..*connections).map(|index| {
                     opened(index);
                     amqp::Client::open(target.address(index))
                 });
-                Keeper::hold(clients.collect::<Result<_>>()?)
+                ConnectionHolder::hold(clients.collect::<Result<_>>()?)
             }
             Protocol::Kafka => {
                 let clients = (0..*connections).map(|index| {
                     opened(index);
                     kafka::Client::open(target.address(index))
                 });
-                Keeper::hold(clients.collect::<Result<_>>()?)
+                ConnectionHolder::hold(clients.collect::<Result<_>>()?)
             }
             Protocol::Mqtt => {
                 let filter = |index| format!("{subject}/{index}");
                 let qos = Qos::AtMostOnce;
-                Keeper::hold(Client::subscribe_many(target, *connections, qos, filter, opened)?)
+                ConnectionHolder::hold(Client::subscribe_many(target, *connections, qos, filter, opened)?)
             }
         }
     }
@@ -122,6 +122,6 @@ pub fn memory(target: &Target) -> Result<Option<u64>> {
 /// Memory growth in bytes per item.
 #[must_use]
 #[allow(clippy::cast_precision_loss, reason = "printed with three digits")]
-pub fn each(before: u64, after: u64, count: u64) -> f64 {
+pub fn growth_per_item(before: u64, after: u64, count: u64) -> f64 {
     after.saturating_sub(before) as f64 / count.max(1) as f64
 }

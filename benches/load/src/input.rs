@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use crate::frames::{self, Frame};
 
 /// Buffer size for connections that receive at a high rate.
-pub const LISTEN_BYTES: usize = 256 << 10;
+pub const LARGE_INPUT_BYTES: usize = 256 << 10;
 
 /// A receive buffer that grows up to the largest frame.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Input {
 
     /// The bytes received and not yet consumed.
     #[must_use]
-    pub fn unused(&self) -> &[u8] {
+    pub fn buffered(&self) -> &[u8] {
         &self.bytes[..self.filled]
     }
 
@@ -88,7 +88,7 @@ impl Input {
     /// The server sent an `-ERR` or invalid data, or `each` failed.
     pub fn drain(&mut self, mut each: impl FnMut(Frame<'_>) -> Result<()>) -> Result<()> {
         let mut at = 0;
-        while let Some((frame, len)) = frames::parse(&self.unused()[at..])? {
+        while let Some((frame, len)) = frames::parse(&self.buffered()[at..])? {
             if let Frame::Error(text) = frame {
                 bail!("the server answered -ERR {}", String::from_utf8_lossy(text));
             }
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_survive_any_cut() {
+    fn frames_are_reassembled_at_any_split() {
         let stream = b"PING\r\nMSG a 1 30\r\n012345678901234567890123456789\r\nPONG\r\nMSG a 1 0\r\n\r\n";
         for cut in 1..stream.len() {
             let mut input = Input::with_capacity(8);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_the_server_are_ours() {
+    fn server_err_and_eof_become_errors() {
         let mut input = Input::with_capacity(64);
         input
             .fill(&b"PONG\r\n-ERR 'Authorization Violation'\r\n"[..])

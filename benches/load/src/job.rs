@@ -7,7 +7,7 @@ use crate::amqp;
 use crate::flow::Flow;
 use crate::idle::Idle;
 use crate::kafka;
-use crate::latency::Steady;
+use crate::latency::FixedRateLatency;
 use crate::listen::Listen;
 use crate::mqtt;
 use crate::progress::Progress;
@@ -20,16 +20,16 @@ use crate::stored::Stored;
 pub enum Job {
     Flow(Flow),
     Mqtt(mqtt::Flow),
-    MqttCross(mqtt::Cross),
+    MqttCross(mqtt::CrossProtocol),
     MqttOffline(mqtt::Offline),
     Amqp(amqp::Flow),
     AmqpBacklog(amqp::Backlog),
-    AmqpSteps(amqp::Steps),
-    AmqpQueues(amqp::Hold),
+    AmqpConfirmLatency(amqp::ConfirmLatency),
+    AmqpIdleQueues(amqp::IdleQueues),
     Kafka(kafka::Flow),
     Listen(Listen),
     Requests(Requests),
-    Steady(Steady),
+    Latency(FixedRateLatency),
     Idle(Idle),
     Stored(Stored),
 }
@@ -47,12 +47,12 @@ impl Job {
             Self::MqttOffline(offline) => offline.run(target, progress),
             Self::Amqp(flow) => flow.run(target, progress),
             Self::AmqpBacklog(backlog) => backlog.run(target, progress),
-            Self::AmqpSteps(steps) => steps.run(target, progress),
-            Self::AmqpQueues(hold) => hold.run(target, progress),
+            Self::AmqpConfirmLatency(confirm_latency) => confirm_latency.run(target, progress),
+            Self::AmqpIdleQueues(idle_queues) => idle_queues.run(target, progress),
             Self::Kafka(flow) => flow.run(target, progress),
             Self::Listen(listen) => listen.run(target, progress),
             Self::Requests(requests) => requests.run(target, progress),
-            Self::Steady(steady) => steady.run(target, progress),
+            Self::Latency(latency) => latency.run(target, progress),
             Self::Idle(idle) => idle.run(target, progress),
             Self::Stored(stored) => stored.run(target, progress),
         }
@@ -68,12 +68,12 @@ impl Job {
             Self::MqttOffline(offline) => offline.title(),
             Self::Amqp(flow) => flow.title(),
             Self::AmqpBacklog(backlog) => backlog.title(),
-            Self::AmqpSteps(steps) => steps.title(),
-            Self::AmqpQueues(hold) => hold.title(),
+            Self::AmqpConfirmLatency(confirm_latency) => confirm_latency.title(),
+            Self::AmqpIdleQueues(idle_queues) => idle_queues.title(),
             Self::Kafka(flow) => flow.title(),
             Self::Listen(listen) => listen.title(),
             Self::Requests(requests) => requests.title(),
-            Self::Steady(steady) => steady.title(),
+            Self::Latency(latency) => latency.title(),
             Self::Idle(idle) => idle.title(),
             Self::Stored(stored) => stored.title(),
         }

@@ -14,20 +14,20 @@ use crate::Target;
 use crate::background::Background;
 use crate::batch::MAX_BATCH_BYTES;
 use crate::connection::Connection;
+use crate::counters::{RunCounters, STALL_TIMEOUT};
 use crate::frames::Frame;
-use crate::gauge::{Gauge, PATIENCE};
-use crate::input::LISTEN_BYTES;
+use crate::input::LARGE_INPUT_BYTES;
 use crate::meter::Meter;
-use crate::poll::{Interest, Poll, nap, nap_until};
+use crate::poll::{Interest, Poll, sleep, sleep_until};
 use crate::progress::{Progress, TICK};
 use crate::publish::Stop;
 use crate::report::{Latency, Report, histogram};
 use crate::routes;
-use crate::units::{thousands, whole_nanoseconds};
+use crate::units::{saturating_nanos, thousands};
 
 /// Measures publish-to-delivery latency at a fixed rate.
 #[derive(Clone, Debug)]
-pub struct Steady {
+pub struct FixedRateLatency {
     pub publishers: usize,
     /// Each subscriber gets every message.
     pub subscribers: usize,
@@ -44,7 +44,7 @@ pub struct Steady {
 /// Size of the timestamp at the start of the payload.
 const STAMP_BYTES: usize = 8;
 
-impl Steady {
+impl FixedRateLatency {
     /// Runs the benchmark once.
     ///
     /// # Errors
@@ -77,37 +77,40 @@ impl Steady {
             ..Report::default()
         };
         progress.begin(&report.work, Some(expected));
-        let gauge = Gauge::new(self.subscribers as u64, u64::MAX);
-        gauge.expect(expected);
+        let counters = RunCounters::new(self.subscribers as u64, u64::MAX);
+        counters.expect(expected);
         let meter = Meter::start(&target.server_pids)?;
         let epoch = meter.started;
-        let (delays, heard) = thread::scope(|scope| {
-            let listener = scope.spawn(|| guard(&gauge, listen(&mut subscribers, epoch, &gauge)));
-            let speakers: Vec<_> = publishers
+        let (delays, received) = thread::scope(|scope| {
+            let listener =
+                scope.spawn(|| abort_on_error(&counters, listen(&mut subscribers, epoch, &counters)));
+            let senders: Vec<_> = publishers
                 .iter_mut()
                 .enumerate()
                 .map(|(index, connection)| {
                     let schedule = self.schedule(epoch, index);
-                    let gauge = &gauge;
-                    scope.spawn(move || guard(gauge, speak(connection, &schedule, gauge)))
+                    let counters = &counters;
+                    scope.spawn(move || {
+                        abort_on_error(counters, publish_on_schedule(connection, &schedule, counters))
+                    })
                 })
                 .collect();
             while !listener.is_finished() {
-                nap(TICK);
-                progress.at(gauge.delivered());
+                sleep(TICK);
+                progress.set_position(counters.delivered());
             }
-            let heard = listener.join().map_err(|_| anyhow!("a thread panicked"))?;
+            let received = listener.join().map_err(|_| anyhow!("a thread panicked"))?;
             let mut delays = histogram()?;
-            for speaker in speakers {
-                delays.add(speaker.join().map_err(|_| anyhow!("a thread panicked"))??)?;
+            for sender in senders {
+                delays.add(sender.join().map_err(|_| anyhow!("a thread panicked"))??)?;
             }
-            anyhow::Ok((delays, heard?))
+            anyhow::Ok((delays, received?))
         })?;
-        report.lost = expected.saturating_sub(heard.samples.len());
-        report.surplus = heard.samples.len().saturating_sub(expected);
-        report.latency = Some(Latency::of(&heard.samples));
-        report.send_delay = Some(Latency::of(&delays));
-        meter.stop(heard.last_at, heard.samples.len(), &mut report)?;
+        report.lost = expected.saturating_sub(received.samples.len());
+        report.surplus = received.samples.len().saturating_sub(expected);
+        report.latency = Some(Latency::from_histogram(&received.samples));
+        report.send_delay = Some(Latency::from_histogram(&delays));
+        meter.stop(received.last_at, received.samples.len(), &mut report)?;
         Ok(report)
     }
 
@@ -131,7 +134,7 @@ impl Steady {
     fn messages_each(&self) -> u64 {
         match self.stop {
             Stop::AfterMessages(messages) => messages,
-            Stop::After(time) => (whole_nanoseconds(time) / whole_nanoseconds(self.interval()).max(1)).max(1),
+            Stop::After(time) => (saturating_nanos(time) / saturating_nanos(self.interval()).max(1)).max(1),
         }
     }
 
@@ -168,30 +171,34 @@ struct Schedule {
 impl Schedule {
     /// Scheduled send time of message `number`, relative to `epoch`.
     fn due(&self, number: u64) -> Duration {
-        self.offset + Duration::from_nanos(whole_nanoseconds(self.interval).saturating_mul(number))
+        self.offset + Duration::from_nanos(saturating_nanos(self.interval).saturating_mul(number))
     }
 
     fn append(&self, number: u64, out: &mut Vec<u8>) {
         let start = out.len() + self.stamp_at;
         out.extend_from_slice(&self.message);
-        out[start..start + STAMP_BYTES].copy_from_slice(&whole_nanoseconds(self.due(number)).to_le_bytes());
+        out[start..start + STAMP_BYTES].copy_from_slice(&saturating_nanos(self.due(number)).to_le_bytes());
     }
 }
 
 /// Publishes on schedule, and returns a histogram of how late each message was sent.
-fn speak(connection: &mut Connection, schedule: &Schedule, gauge: &Gauge) -> Result<Histogram<u64>> {
+fn publish_on_schedule(
+    connection: &mut Connection,
+    schedule: &Schedule,
+    counters: &RunCounters,
+) -> Result<Histogram<u64>> {
     // The default timer slack delays wake-ups by up to 50 us. If this call fails, results are only less precise.
     let _ = set_current_timer_slack(NonZeroU64::new(1));
     let mut delays = histogram()?;
     let mut out = Vec::with_capacity(MAX_BATCH_BYTES);
     let mut number = 0;
-    while number < schedule.count && !gauge.is_aborted() {
-        nap_until(schedule.epoch + schedule.due(number));
+    while number < schedule.count && !counters.is_aborted() {
+        sleep_until(schedule.epoch + schedule.due(number));
         let now = schedule.epoch.elapsed();
         out.clear();
         while number < schedule.count && schedule.due(number) <= now && out.len() < MAX_BATCH_BYTES {
             schedule.append(number, &mut out);
-            delays.saturating_record(whole_nanoseconds(now - schedule.due(number)));
+            delays.saturating_record(saturating_nanos(now - schedule.due(number)));
             number += 1;
         }
         connection
@@ -204,34 +211,34 @@ fn speak(connection: &mut Connection, schedule: &Schedule, gauge: &Gauge) -> Res
 }
 
 #[derive(Debug)]
-struct Heard {
+struct ReceivedSamples {
     samples: Histogram<u64>,
     last_at: Instant,
 }
 
-fn listen(subscribers: &mut [Connection], epoch: Instant, gauge: &Gauge) -> Result<Heard> {
-    const STEP: Duration = Duration::from_millis(100);
+fn listen(subscribers: &mut [Connection], epoch: Instant, counters: &RunCounters) -> Result<ReceivedSamples> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
     let mut poll = Poll::new()?;
     for (index, connection) in subscribers.iter_mut().enumerate() {
         poll.add(&connection.stream, index, Interest::Read)?;
-        connection.input.grow(LISTEN_BYTES);
+        connection.input.grow(LARGE_INPUT_BYTES);
     }
-    let mut heard = Heard {
+    let mut received = ReceivedSamples {
         samples: histogram()?,
         last_at: Instant::now(),
     };
-    while !gauge.is_complete() && !gauge.is_aborted() && heard.last_at.elapsed() < PATIENCE {
-        let before = heard.samples.len();
-        for ready in poll.wait(STEP)? {
+    while !counters.is_complete() && !counters.is_aborted() && received.last_at.elapsed() < STALL_TIMEOUT {
+        let before = received.samples.len();
+        for ready in poll.wait(POLL_INTERVAL)? {
             let Connection { stream, input } = &mut subscribers[ready.index];
             input.fill(&*stream).context("subscriber connection lost")?;
-            let now = whole_nanoseconds(epoch.elapsed());
+            let now = saturating_nanos(epoch.elapsed());
             input.drain(|frame| {
                 match frame {
                     Frame::Message(message) => {
                         let due = read_stamp(message.payload)
                             .context("received a message from outside this benchmark")?;
-                        heard.samples.saturating_record(now.saturating_sub(due));
+                        received.samples.saturating_record(now.saturating_sub(due));
                     }
                     Frame::Ping => (&*stream).write_all(b"PONG\r\n")?,
                     _ => {}
@@ -239,12 +246,12 @@ fn listen(subscribers: &mut [Connection], epoch: Instant, gauge: &Gauge) -> Resu
                 Ok(())
             })?;
         }
-        if heard.samples.len() > before {
-            heard.last_at = Instant::now();
-            gauge.add_delivered(heard.samples.len() - before);
+        if received.samples.len() > before {
+            received.last_at = Instant::now();
+            counters.add_delivered(received.samples.len() - before);
         }
     }
-    Ok(heard)
+    Ok(received)
 }
 
 fn read_stamp(payload: &[u8]) -> Option<u64> {
@@ -253,9 +260,9 @@ fn read_stamp(payload: &[u8]) -> Option<u64> {
         .map(|stamp| u64::from_le_bytes(*stamp))
 }
 
-fn guard<T>(gauge: &Gauge, result: Result<T>) -> Result<T> {
+fn abort_on_error<T>(counters: &RunCounters, result: Result<T>) -> Result<T> {
     if result.is_err() {
-        gauge.abort();
+        counters.abort();
     }
     result
 }
@@ -265,8 +272,8 @@ fn guard<T>(gauge: &Gauge, result: Result<T>) -> Result<T> {
 mod tests {
     use super::*;
 
-    fn steady(publishers: usize, rate: u64) -> Steady {
-        Steady {
+    fn benchmark(publishers: usize, rate: u64) -> FixedRateLatency {
+        FixedRateLatency {
             publishers,
             subscribers: 1,
             subject: "s".into(),
@@ -278,21 +285,21 @@ mod tests {
     }
 
     #[test]
-    fn publishers_share_the_rate_and_take_turns() {
-        let steady = steady(4, 1000);
-        assert_eq!(steady.messages_each(), 500);
+    fn publishers_share_the_rate_and_are_staggered() {
+        let benchmark = benchmark(4, 1000);
+        assert_eq!(benchmark.messages_each(), 500);
         let epoch = Instant::now();
-        let due = |index, number| steady.schedule(epoch, index).due(number);
+        let due = |index, number| benchmark.schedule(epoch, index).due(number);
         assert_eq!(due(0, 0), Duration::ZERO);
         assert_eq!(due(0, 1), Duration::from_millis(4));
         assert_eq!(due(3, 1), Duration::from_millis(7));
     }
 
     #[test]
-    fn the_time_it_was_due_travels_in_the_message() {
-        let steady = steady(1, 1000);
+    fn payload_carries_the_scheduled_send_time() {
+        let benchmark = benchmark(1, 1000);
         let mut out = Vec::new();
-        steady.schedule(Instant::now(), 0).append(7, &mut out);
+        benchmark.schedule(Instant::now(), 0).append(7, &mut out);
         let payload = out.strip_prefix(b"PUB s 10\r\n").unwrap();
         assert_eq!(read_stamp(payload), Some(7_000_000));
         assert_eq!(payload.len(), 12);

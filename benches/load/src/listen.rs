@@ -9,7 +9,7 @@ use crate::Target;
 use crate::background::Background;
 use crate::connection::Connection;
 use crate::frames::Frame;
-use crate::input::LISTEN_BYTES;
+use crate::input::LARGE_INPUT_BYTES;
 use crate::meter::Meter;
 use crate::poll::{Interest, Poll};
 use crate::progress::Progress;
@@ -33,7 +33,7 @@ impl Listen {
     /// # Errors
     /// The server refuses or closes a connection.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
-        const STEP: Duration = Duration::from_millis(50);
+        const POLL_INTERVAL: Duration = Duration::from_millis(50);
         let _background = self.background.subscribe(target)?;
         let subscribe = match &self.queue_group {
             None => format!("SUB {} 1\r\n", self.subject),
@@ -43,7 +43,7 @@ impl Listen {
         let mut subscribers = Connection::open_many(target, self.subscribers, |_| subscribe.clone(), |_| ())?;
         let mut poll = Poll::new()?;
         for (index, connection) in subscribers.iter_mut().enumerate() {
-            connection.input.grow(LISTEN_BYTES);
+            connection.input.grow(LARGE_INPUT_BYTES);
             poll.add(&connection.stream, index, Interest::Read)?;
         }
         let (limit, time) = match self.stop {
@@ -56,24 +56,24 @@ impl Listen {
         };
         progress.begin(&report.work, Some(limit).filter(|&limit| limit < u64::MAX));
         let mut meter = Meter::start(&target.server_pids)?;
-        let mut heard = Heard::default();
+        let mut received = ReceivedCounts::default();
         let mut last_at = meter.started;
-        while heard.messages < limit && (heard.messages == 0 || meter.started.elapsed() < time) {
-            let before = heard.messages;
-            for ready in poll.wait(STEP)? {
-                heard.read(&mut subscribers[ready.index])?;
+        while received.messages < limit && (received.messages == 0 || meter.started.elapsed() < time) {
+            let before = received.messages;
+            for ready in poll.wait(POLL_INTERVAL)? {
+                received.read(&mut subscribers[ready.index])?;
             }
-            if heard.messages == before {
+            if received.messages == before {
                 continue;
             }
             last_at = Instant::now();
             if before == 0 {
                 meter = Meter::start(&target.server_pids)?;
             }
-            progress.at(heard.messages);
+            progress.set_position(received.messages);
         }
-        meter.stop(last_at.max(meter.started), heard.messages, &mut report)?;
-        report.megabytes_per_second = heard.megabytes() / report.seconds;
+        meter.stop(last_at.max(meter.started), received.messages, &mut report)?;
+        report.megabytes_per_second = received.megabytes() / report.seconds;
         Ok(report)
     }
 
@@ -85,12 +85,12 @@ impl Listen {
 }
 
 #[derive(Debug, Default)]
-struct Heard {
+struct ReceivedCounts {
     messages: u64,
     payload_bytes: u64,
 }
 
-impl Heard {
+impl ReceivedCounts {
     fn read(&mut self, connection: &mut Connection) -> Result<()> {
         let Connection { stream, input } = connection;
         input.fill(&*stream).context("subscriber connection lost")?;

@@ -12,18 +12,18 @@ use crate::usage;
 pub struct Meter {
     pub started: Instant,
     generator: Duration,
-    broker: Vec<Process>,
+    broker: Vec<ProcessUsage>,
 }
 
 /// A snapshot of one broker process's cumulative resource use.
 #[derive(Debug)]
-struct Process {
+struct ProcessUsage {
     pid: u32,
     cpu: Duration,
     written_bytes: Option<u64>,
 }
 
-impl Process {
+impl ProcessUsage {
     fn now(pid: u32) -> Result<Self> {
         Ok(Self {
             pid,
@@ -36,7 +36,7 @@ impl Process {
 
 /// Resource use summed over all broker processes.
 #[derive(Debug, Default)]
-struct Sum {
+struct TotalUsage {
     cpu: Duration,
     written_bytes: Option<u64>,
     resident_bytes: u64,
@@ -46,7 +46,7 @@ impl Meter {
     /// # Errors
     /// One of the processes does not exist.
     pub fn start(broker_pids: &[u32]) -> Result<Self> {
-        let broker: Result<Vec<_>> = broker_pids.iter().copied().map(Process::now).collect();
+        let broker: Result<Vec<_>> = broker_pids.iter().copied().map(ProcessUsage::now).collect();
         let broker = broker?;
         Ok(Self {
             started: Instant::now(),
@@ -85,13 +85,13 @@ impl Meter {
         Ok(())
     }
 
-    fn used(&self) -> Result<Sum> {
-        let mut sum = Sum {
+    fn used(&self) -> Result<TotalUsage> {
+        let mut sum = TotalUsage {
             written_bytes: Some(0),
-            ..Sum::default()
+            ..TotalUsage::default()
         };
         for before in &self.broker {
-            let now = Process::now(before.pid)?;
+            let now = ProcessUsage::now(before.pid)?;
             sum.cpu += now.cpu.saturating_sub(before.cpu);
             sum.resident_bytes += usage::resident_bytes(before.pid)?;
             let written = now.written_bytes.zip(before.written_bytes);

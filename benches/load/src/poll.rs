@@ -33,7 +33,7 @@ pub enum Interest {
 }
 
 /// Maximum events returned by one wait.
-const EVENTS: usize = 1024;
+const MAX_EVENTS: usize = 1024;
 
 impl Poll {
     /// # Errors
@@ -42,7 +42,7 @@ impl Poll {
         let epoll = epoll::create(CreateFlags::CLOEXEC).context("epoll_create1")?;
         Ok(Self {
             epoll,
-            events: Vec::with_capacity(EVENTS),
+            events: Vec::with_capacity(MAX_EVENTS),
         })
     }
 
@@ -96,18 +96,18 @@ impl Interest {
 }
 
 /// Blocks the thread for `time`. That is safe here: the generator has dedicated threads and no async runtime.
-pub fn nap(time: Duration) {
+pub fn sleep(time: Duration) {
     // A signal may end the sleep early; all callers recheck their condition.
     let _ = nanosleep(&timespec(time));
 }
 
 /// Blocks the thread until `at`.
-pub fn nap_until(at: Instant) {
-    while let Some(rest) = at
+pub fn sleep_until(at: Instant) {
+    while let Some(remaining) = at
         .checked_duration_since(Instant::now())
-        .filter(|rest| !rest.is_zero())
+        .filter(|remaining| !remaining.is_zero())
     {
-        nap(rest);
+        sleep(remaining);
     }
 }
 

@@ -38,7 +38,7 @@ impl Progress {
     }
 
     /// Sets the number of completed steps.
-    pub fn at(&self, done: u64) {
+    pub fn set_position(&self, done: u64) {
         self.0.set_position(done);
     }
 

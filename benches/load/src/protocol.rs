@@ -21,7 +21,7 @@ impl Protocol {
     ///
     /// # Errors
     /// The broker is unreachable, or refuses.
-    pub fn greet(self, address: &Address) -> Result<()> {
+    pub fn probe(self, address: &Address) -> Result<()> {
         match self {
             Self::Nats => Connection::open(address, b"").map(drop),
             Self::Mqtt => Client::open(address, &client_id("g", 0)).map(drop),

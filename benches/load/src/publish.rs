@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 
 use crate::batch::Batch;
 use crate::connection::Connection;
-use crate::gauge::Gauge;
+use crate::counters::RunCounters;
 use crate::poll::{Interest, Poll, Ready};
 
 /// The condition that ends a publisher's run.
@@ -91,8 +91,8 @@ impl Publisher {
 ///
 /// # Errors
 /// The server refuses or closes a connection, or deliveries stall.
-pub fn run(publishers: &mut [Publisher], stop: Stop, gauge: &Gauge) -> Result<()> {
-    const STEP: Duration = Duration::from_millis(50);
+pub fn run(publishers: &mut [Publisher], stop: Stop, counters: &RunCounters) -> Result<()> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
     let mut poll = Poll::new()?;
     for (index, publisher) in publishers.iter().enumerate() {
         publisher.connection.stream.set_nonblocking(true)?;
@@ -103,24 +103,24 @@ pub fn run(publishers: &mut [Publisher], stop: Stop, gauge: &Gauge) -> Result<()
         Stop::AfterMessages(_) => None,
     };
     let mut busy = publishers.len();
-    while busy > 0 && !gauge.is_aborted() {
+    while busy > 0 && !counters.is_aborted() {
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             publishers.iter_mut().for_each(Publisher::stop_soon);
         }
-        gauge.await_room()?;
+        counters.await_capacity()?;
         let mut done = Vec::new();
         for Ready {
             index,
             readable,
             writable,
-        } in poll.wait(STEP)?
+        } in poll.wait(POLL_INTERVAL)?
         {
             let publisher = &mut publishers[index];
             if readable {
                 publisher.read()?;
             }
             if writable && !publisher.is_done() {
-                gauge.add_published(publisher.write()?);
+                counters.add_published(publisher.write()?);
             }
             if publisher.is_done() {
                 done.push(index);
@@ -133,7 +133,7 @@ pub fn run(publishers: &mut [Publisher], stop: Stop, gauge: &Gauge) -> Result<()
     }
     publishers
         .iter_mut()
-        .filter(|_| !gauge.is_aborted())
+        .filter(|_| !counters.is_aborted())
         .try_for_each(Publisher::finish)
 }
 

@@ -9,54 +9,51 @@ use anyhow::{Context as _, Result, bail};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 
-use crate::gauge::{Gauge, PATIENCE};
-use crate::poll::{Interest, Poll, nap};
+use crate::counters::{RunCounters, STALL_TIMEOUT};
+use crate::poll::{Interest, Poll, sleep};
 
 /// Maximum bytes discarded per call. The buffer is never written, so its pages are never allocated.
 const SINK_BYTES: usize = 4 << 20;
 
 /// Adaptive delay between polls, so that each poll finds much data and the server's writes wake no thread.
 #[derive(Debug)]
-struct Rest {
+struct PollDelay {
     time: Duration,
-    longest: Duration,
+    max: Duration,
 }
 
 /// Default upper bound of the poll delay.
-pub const LONGEST_REST: Duration = Duration::from_millis(5);
+pub const MAX_POLL_DELAY: Duration = Duration::from_millis(5);
 
-impl Rest {
-    const SHORTEST: Duration = Duration::from_micros(200);
+impl PollDelay {
+    const MIN: Duration = Duration::from_micros(200);
     /// Below this many bytes per socket and poll, the delay doubles.
-    const LITTLE: u64 = 16 << 10;
+    const LOW_WATER_BYTES: u64 = 16 << 10;
     /// Above this many bytes per socket and poll, the socket buffer may fill up, so the delay halves.
-    const MUCH: u64 = 48 << 10;
+    const HIGH_WATER_BYTES: u64 = 48 << 10;
 
-    fn up_to(longest: Duration) -> Self {
-        Self {
-            time: Self::SHORTEST,
-            longest,
-        }
+    fn up_to(max: Duration) -> Self {
+        Self { time: Self::MIN, max }
     }
 
     fn adapt(&mut self, bytes: u64, sockets: u64) {
-        let each = bytes / sockets.max(1);
-        if each < Self::LITTLE {
-            self.time = (self.time * 2).min(self.longest);
-        } else if each > Self::MUCH {
-            self.time = (self.time / 2).max(Self::SHORTEST);
+        let per_socket = bytes / sockets.max(1);
+        if per_socket < Self::LOW_WATER_BYTES {
+            self.time = (self.time * 2).min(self.max);
+        } else if per_socket > Self::HIGH_WATER_BYTES {
+            self.time = (self.time / 2).max(Self::MIN);
         }
     }
 }
 
 /// Interval between keep-alive writes.
-const KEEP_ALIVE: Duration = Duration::from_secs(30);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The counts of one thread's subscribers.
 #[derive(Debug)]
 pub struct Received {
     /// Bytes or messages per subscriber, depending on what the receiver counts.
-    pub each: Vec<u64>,
+    pub counts: Vec<u64>,
     /// Time of the last received data.
     pub last_at: Instant,
 }
@@ -69,11 +66,11 @@ pub struct Received {
 pub fn count(
     streams: &[&TcpStream],
     message_len: u64,
-    sign_of_life: &[u8],
-    longest_rest: Duration,
-    gauge: &Gauge,
+    keep_alive_bytes: &[u8],
+    max_delay: Duration,
+    counters: &RunCounters,
 ) -> Result<Received> {
-    const STEP: Duration = Duration::from_millis(5);
+    const POLL_INTERVAL: Duration = Duration::from_millis(5);
     let mut poll = Poll::new()?;
     for (index, stream) in streams.iter().enumerate() {
         stream.set_nonblocking(true)?;
@@ -81,15 +78,15 @@ pub fn count(
     }
     let mut sink = vec![0; SINK_BYTES];
     let mut received = Received {
-        each: vec![0; streams.len()],
+        counts: vec![0; streams.len()],
         last_at: Instant::now(),
     };
     let mut kept_alive_at = Instant::now();
-    let mut rest = Rest::up_to(longest_rest);
-    while !gauge.is_complete() && !gauge.is_aborted() {
+    let mut delay = PollDelay::up_to(max_delay);
+    while !counters.is_complete() && !counters.is_aborted() {
         let (mut messages, mut bytes, mut sockets) = (0, 0, 0);
-        for ready in poll.wait(STEP)? {
-            let total = &mut received.each[ready.index];
+        for ready in poll.wait(POLL_INTERVAL)? {
+            let total = &mut received.counts[ready.index];
             let before = *total;
             *total += discard(streams[ready.index], &mut sink)
                 .with_context(|| format!("subscriber {} of {}", ready.index + 1, streams.len()))?;
@@ -100,15 +97,15 @@ pub fn count(
         let now = Instant::now();
         if bytes > 0 {
             received.last_at = now;
-            gauge.add_delivered(messages);
-            rest.adapt(bytes, sockets);
-            nap(rest.time);
-        } else if gauge.is_expected_known() && now - received.last_at > PATIENCE {
+            counters.add_delivered(messages);
+            delay.adapt(bytes, sockets);
+            sleep(delay.time);
+        } else if counters.is_expected_known() && now - received.last_at > STALL_TIMEOUT {
             break;
         }
-        if now - kept_alive_at > KEEP_ALIVE {
+        if now - kept_alive_at > KEEP_ALIVE_INTERVAL {
             kept_alive_at = now;
-            keep_alive(streams, sign_of_life)?;
+            keep_alive(streams, keep_alive_bytes)?;
         }
     }
     Ok(received)
@@ -124,10 +121,10 @@ fn discard(stream: &TcpStream, sink: &mut [u8]) -> Result<u64> {
     }
 }
 
-fn keep_alive(streams: &[&TcpStream], sign_of_life: &[u8]) -> Result<()> {
+fn keep_alive(streams: &[&TcpStream], keep_alive_bytes: &[u8]) -> Result<()> {
     for mut stream in streams.iter().copied() {
         stream
-            .write_all(sign_of_life)
+            .write_all(keep_alive_bytes)
             .context("subscriber connection lost")?;
     }
     Ok(())
@@ -146,7 +143,7 @@ impl Tally {
     /// Compares `bytes` with `expected` messages. Server PINGs among the bytes are rounded away, as long as they total less than
     /// one message.
     #[must_use]
-    pub fn of(bytes: u64, message_len: u64, expected: u64) -> Self {
+    pub fn from_bytes(bytes: u64, message_len: u64, expected: u64) -> Self {
         let delivered = bytes / message_len;
         Self {
             delivered,
@@ -156,7 +153,7 @@ impl Tally {
     }
 
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub fn merge(self, other: Self) -> Self {
         Self {
             delivered: self.delivered + other.delivered,
             lost: self.lost + other.lost,
@@ -170,29 +167,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rest_follows_what_a_look_finds() {
-        let mut rest = Rest::up_to(LONGEST_REST);
-        rest.adapt(1000, 1);
-        assert_eq!(rest.time, Rest::SHORTEST * 2);
-        rest.adapt(30_000, 1);
-        assert_eq!(rest.time, Rest::SHORTEST * 2);
-        rest.adapt(1_000_000, 10);
-        assert_eq!(rest.time, Rest::SHORTEST);
-        (0..100).for_each(|_| rest.adapt(1000, 100));
-        assert_eq!(rest.time, LONGEST_REST);
+    fn poll_delay_adapts_to_bytes_per_poll() {
+        let mut delay = PollDelay::up_to(MAX_POLL_DELAY);
+        delay.adapt(1000, 1);
+        assert_eq!(delay.time, PollDelay::MIN * 2);
+        delay.adapt(30_000, 1);
+        assert_eq!(delay.time, PollDelay::MIN * 2);
+        delay.adapt(1_000_000, 10);
+        assert_eq!(delay.time, PollDelay::MIN);
+        (0..100).for_each(|_| delay.adapt(1000, 100));
+        assert_eq!(delay.time, MAX_POLL_DELAY);
     }
 
     #[test]
-    fn a_tally_tells_loss_surplus_and_pings() {
+    fn tally_counts_loss_and_surplus_and_ignores_pings() {
         let tally = |delivered, lost, surplus| Tally {
             delivered,
             lost,
             surplus,
         };
-        assert_eq!(Tally::of(300, 30, 10), tally(10, 0, 0));
-        assert_eq!(Tally::of(306, 30, 10), tally(10, 0, 0));
-        assert_eq!(Tally::of(276, 30, 10), tally(9, 1, 0));
-        assert_eq!(Tally::of(336, 30, 10), tally(11, 0, 1));
-        assert_eq!(tally(1, 2, 3).and(tally(4, 5, 6)), tally(5, 7, 9));
+        assert_eq!(Tally::from_bytes(300, 30, 10), tally(10, 0, 0));
+        assert_eq!(Tally::from_bytes(306, 30, 10), tally(10, 0, 0));
+        assert_eq!(Tally::from_bytes(276, 30, 10), tally(9, 1, 0));
+        assert_eq!(Tally::from_bytes(336, 30, 10), tally(11, 0, 1));
+        assert_eq!(tally(1, 2, 3).merge(tally(4, 5, 6)), tally(5, 7, 9));
     }
 }

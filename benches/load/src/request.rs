@@ -11,15 +11,15 @@ use hdrhistogram::Histogram;
 use crate::Target;
 use crate::background::Background;
 use crate::connection::Connection;
+use crate::counters::{RunCounters, STALL_TIMEOUT};
 use crate::frames::Frame;
-use crate::gauge::{Gauge, PATIENCE};
 use crate::meter::Meter;
-use crate::poll::nap;
+use crate::poll::sleep;
 use crate::progress::{Progress, TICK};
 use crate::publish::Stop;
 use crate::report::{Latency, Report, Unit, histogram};
 use crate::routes;
-use crate::units::whole_nanoseconds;
+use crate::units::saturating_nanos;
 
 /// Measures request/reply throughput and latency.
 #[derive(Clone, Debug)]
@@ -62,13 +62,13 @@ impl Requests {
         };
         progress.begin(&report.work, total);
         let meter = Meter::start(&target.server_pids)?;
-        let samples = self.ask_all(&mut requesters, &mut responders, progress)?;
+        let samples = self.run_clients(&mut requesters, &mut responders, progress)?;
         let mut all = histogram()?;
         for each in &samples {
             all.add(&each.histogram)?;
         }
         report.published = all.len();
-        report.latency = Some(Latency::of(&all));
+        report.latency = Some(Latency::from_histogram(&all));
         let ended = samples
             .iter()
             .map(|each| each.ended)
@@ -78,36 +78,39 @@ impl Requests {
         Ok(report)
     }
 
-    fn ask_all(
+    fn run_clients(
         &self,
         requesters: &mut [Requester],
         responders: &mut [Connection],
         progress: &Progress,
     ) -> Result<Vec<Samples>> {
-        let streams: Result<Vec<TcpStream>, _> = responders.iter().map(|it| it.stream.try_clone()).collect();
+        let streams: Result<Vec<TcpStream>, _> = responders
+            .iter()
+            .map(|connection| connection.stream.try_clone())
+            .collect();
         let streams = streams?;
-        let gauge = Gauge::new(1, u64::MAX);
+        let counters = RunCounters::new(1, u64::MAX);
         thread::scope(|scope| {
-            let answering: Vec<ScopedJoinHandle<'_, Result<()>>> = responders
+            let responder_threads: Vec<ScopedJoinHandle<'_, Result<()>>> = responders
                 .iter_mut()
-                .map(|responder| scope.spawn(|| answer(responder, self.payload_bytes, &gauge)))
+                .map(|responder| scope.spawn(|| run_responder(responder, self.payload_bytes, &counters)))
                 .collect();
-            let asking: Vec<_> = requesters
+            let requester_threads: Vec<_> = requesters
                 .iter_mut()
-                .map(|requester| scope.spawn(|| requester.ask(self.stop, &gauge)))
+                .map(|requester| scope.spawn(|| requester.run(self.stop, &counters)))
                 .collect();
-            while asking.iter().any(|thread| !thread.is_finished()) {
-                nap(TICK);
-                progress.at(gauge.delivered());
+            while requester_threads.iter().any(|thread| !thread.is_finished()) {
+                sleep(TICK);
+                progress.set_position(counters.delivered());
             }
-            let samples: Result<Vec<Samples>> = asking.into_iter().map(join).collect();
-            gauge.abort();
+            let samples: Result<Vec<Samples>> = requester_threads.into_iter().map(join).collect();
+            counters.abort();
             for stream in &streams {
                 // Unblocks the responder's read. This fails only if the server has closed the connection, which unblocks it too.
                 let _ = stream.shutdown(Shutdown::Both);
             }
-            let answered: Result<Vec<()>> = answering.into_iter().map(join).collect();
-            answered.and(samples)
+            let responded: Result<Vec<()>> = responder_threads.into_iter().map(join).collect();
+            responded.and(samples)
         })
     }
 
@@ -140,7 +143,7 @@ impl Requests {
                 let inbox = format!("_INBOX.{}.{index}", std::process::id());
                 let connection =
                     Connection::open(target.address(index), format!("SUB {inbox}.* 1\r\n").as_bytes())?;
-                connection.stream.set_read_timeout(Some(PATIENCE))?;
+                connection.stream.set_read_timeout(Some(STALL_TIMEOUT))?;
                 Ok(Requester {
                     connection,
                     request: Request::new(&self.subject, &inbox, self.payload_bytes),
@@ -206,7 +209,7 @@ struct Samples {
 }
 
 impl Requester {
-    fn ask(&mut self, stop: Stop, gauge: &Gauge) -> Result<Samples> {
+    fn run(&mut self, stop: Stop, counters: &RunCounters) -> Result<Samples> {
         let mut samples = Samples {
             histogram: histogram()?,
             ended: Instant::now(),
@@ -216,8 +219,8 @@ impl Requester {
             Stop::After(time) => (u64::MAX, time),
         };
         let started = samples.ended;
-        let mut asked_at = started;
-        while samples.histogram.len() < limit && asked_at - started < time && !gauge.is_aborted() {
+        let mut sent_at = started;
+        while samples.histogram.len() < limit && sent_at - started < time && !counters.is_aborted() {
             (&self.connection.stream)
                 .write_all(self.request.next())
                 .context("requester connection lost")?;
@@ -225,11 +228,11 @@ impl Requester {
             let now = Instant::now();
             samples
                 .histogram
-                .saturating_record(whole_nanoseconds(now - asked_at));
-            gauge.add_delivered(1);
-            asked_at = now;
+                .saturating_record(saturating_nanos(now - sent_at));
+            counters.add_delivered(1);
+            sent_at = now;
         }
-        samples.ended = asked_at;
+        samples.ended = sent_at;
         Ok(samples)
     }
 
@@ -238,7 +241,7 @@ impl Requester {
         let mut found = false;
         while !found {
             input.fill(&*stream).map_err(|error| match error.kind() {
-                ErrorKind::WouldBlock => anyhow!("request timed out after {PATIENCE:?}"),
+                ErrorKind::WouldBlock => anyhow!("request timed out after {STALL_TIMEOUT:?}"),
                 _ => anyhow!(error).context("requester connection lost"),
             })?;
             input.drain(|frame| match frame {
@@ -258,7 +261,7 @@ impl Requester {
 }
 
 /// Replies to every request until the run ends.
-fn answer(connection: &mut Connection, payload_bytes: usize, gauge: &Gauge) -> Result<()> {
+fn run_responder(connection: &mut Connection, payload_bytes: usize, counters: &RunCounters) -> Result<()> {
     let Connection { stream, input } = connection;
     let mut tail = format!(" {payload_bytes}\r\n").into_bytes();
     tail.resize(tail.len() + payload_bytes, b'y');
@@ -267,7 +270,7 @@ fn answer(connection: &mut Connection, payload_bytes: usize, gauge: &Gauge) -> R
     loop {
         match input.fill(&*stream) {
             Ok(()) => {}
-            Err(_) if gauge.is_aborted() => return Ok(()),
+            Err(_) if counters.is_aborted() => return Ok(()),
             Err(error) => return Err(error).context("responder connection lost"),
         }
         input.drain(|frame| {
@@ -283,7 +286,7 @@ fn answer(connection: &mut Connection, payload_bytes: usize, gauge: &Gauge) -> R
             Ok(())
         })?;
         match stream.write_all(&out) {
-            Err(error) if !gauge.is_aborted() => return Err(error).context("responder connection lost"),
+            Err(error) if !counters.is_aborted() => return Err(error).context("responder connection lost"),
             _ => out.clear(),
         }
     }

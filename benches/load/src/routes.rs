@@ -13,9 +13,9 @@ use crate::poll::{Interest, Poll};
 use crate::target::Target;
 
 /// Maximum wait for all routes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between probes.
-const STEP: Duration = Duration::from_millis(20);
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Waits until messages are routed between every pair of nodes. A node propagates its subscriptions in order, so all earlier
 /// subscriptions are then known everywhere too.
@@ -27,10 +27,10 @@ pub fn await_all(target: &Target) -> Result<()> {
         return Ok(());
     }
     let mut probes = Probes::start(target)?;
-    let until = Instant::now() + PATIENCE;
-    while !probes.is_heard() {
+    let until = Instant::now() + ROUTE_TIMEOUT;
+    while !probes.is_complete() {
         if Instant::now() > until {
-            bail!("routes between all nodes were not ready within {PATIENCE:?}");
+            bail!("routes between all nodes were not ready within {ROUTE_TIMEOUT:?}");
         }
         probes.send()?;
         probes.listen()?;
@@ -45,7 +45,7 @@ struct Probes {
     /// Subject prefix, unique to this instance.
     subject: String,
     /// `received[to][from]` is set once node `to` has delivered a probe from node `from`.
-    heard: Vec<Vec<bool>>,
+    received: Vec<Vec<bool>>,
 }
 
 impl Probes {
@@ -64,12 +64,12 @@ impl Probes {
             connections,
             poll,
             subject,
-            heard: vec![vec![false; nodes]; nodes],
+            received: vec![vec![false; nodes]; nodes],
         })
     }
 
-    fn is_heard(&self) -> bool {
-        self.heard.iter().flatten().all(|&heard| heard)
+    fn is_complete(&self) -> bool {
+        self.received.iter().flatten().all(|&received| received)
     }
 
     fn send(&mut self) -> Result<()> {
@@ -84,16 +84,19 @@ impl Probes {
     }
 
     fn listen(&mut self) -> Result<()> {
-        let until = Instant::now() + STEP;
-        while let Some(rest) = until.checked_duration_since(Instant::now()) {
-            for ready in self.poll.wait(rest)? {
-                let (connection, heard) = (&mut self.connections[ready.index], &mut self.heard[ready.index]);
+        let until = Instant::now() + PROBE_INTERVAL;
+        while let Some(remaining) = until.checked_duration_since(Instant::now()) {
+            for ready in self.poll.wait(remaining)? {
+                let (connection, received) = (
+                    &mut self.connections[ready.index],
+                    &mut self.received[ready.index],
+                );
                 connection
                     .input
                     .fill(&connection.stream)
                     .context("connection lost")?;
                 connection.input.drain(|frame| {
-                    if let Some(from) = sender(&frame).and_then(|from| heard.get_mut(from)) {
+                    if let Some(from) = sender(&frame).and_then(|from| received.get_mut(from)) {
                         *from = true;
                     }
                     Ok(())

@@ -47,14 +47,14 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_dealt_in_turn() {
+    fn addresses_are_used_round_robin() {
         let target = target(vec![]);
         let ports = [0, 1, 2, 3, 4].map(|index| target.address(index).port);
         assert_eq!(ports, [1, 2, 3, 1, 2]);
     }
 
     #[test]
-    fn nodes_and_processes_are_paired_or_not_known() {
+    fn pid_requires_one_pid_per_address() {
         assert_eq!(target(vec![7, 8, 9]).pid(1).unwrap(), 8);
         assert!(target(vec![7]).pid(0).is_err());
         assert!(target(vec![7, 8, 9]).pid(3).is_err());

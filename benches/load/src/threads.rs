@@ -4,7 +4,7 @@ use std::thread::{self, ScopedJoinHandle};
 
 use anyhow::{Result, anyhow};
 
-use crate::poll::nap;
+use crate::poll::sleep;
 use crate::progress::TICK;
 
 /// Joins `threads`, calling `show` periodically while they run.
@@ -13,7 +13,7 @@ use crate::progress::TICK;
 /// A thread failed or panicked.
 pub fn await_all<T>(threads: Vec<ScopedJoinHandle<'_, Result<T>>>, show: impl Fn()) -> Result<Vec<T>> {
     while threads.iter().any(|thread| !thread.is_finished()) {
-        nap(TICK);
+        sleep(TICK);
         show();
     }
     threads

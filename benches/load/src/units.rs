@@ -52,12 +52,12 @@ fn split_unit(text: &str) -> (&str, &str) {
 
 /// An `N:M` argument: the number of publishers or requesters, and of subscribers or responders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sides {
+pub struct ClientCounts {
     pub from: usize,
     pub to: usize,
 }
 
-impl FromStr for Sides {
+impl FromStr for ClientCounts {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
@@ -77,8 +77,8 @@ impl FromStr for Sides {
 pub fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             out.push(',');
         }
         out.push(digit);
@@ -110,7 +110,7 @@ pub fn nanoseconds(ns: f64) -> String {
 
 /// Converts to nanoseconds, saturating at `u64::MAX` (584 years).
 #[must_use]
-pub fn whole_nanoseconds(time: Duration) -> u64 {
+pub fn saturating_nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -165,15 +165,18 @@ mod tests {
     }
 
     #[test]
-    fn sides_are_two_counts() {
-        assert_eq!("8:16".parse::<Sides>().unwrap(), Sides { from: 8, to: 16 });
+    fn client_counts_are_two_positive_numbers() {
+        assert_eq!(
+            "8:16".parse::<ClientCounts>().unwrap(),
+            ClientCounts { from: 8, to: 16 }
+        );
         for text in ["", "8", "8:", ":8", "0:1", "1:0", "a:b", "1:2:3"] {
-            assert!(text.parse::<Sides>().is_err(), "{text}");
+            assert!(text.parse::<ClientCounts>().is_err(), "{text}");
         }
     }
 
     #[test]
-    fn numbers_read_well() {
+    fn formats_counts_rates_and_times() {
         assert_eq!(thousands(0), "0");
         assert_eq!(thousands(999), "999");
         assert_eq!(thousands(1000), "1,000");
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_of_an_even_count_is_between() {
+    fn median_of_an_even_count_is_the_midpoint() {
         assert_eq!(median(vec![]), None);
         assert_eq!(median(vec![3.0]), Some(3.0));
         assert_eq!(median(vec![9.0, 1.0, 5.0]), Some(5.0));

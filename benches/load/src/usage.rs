@@ -83,14 +83,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_blanks_and_parentheses_moves_no_field() {
+    fn process_name_with_spaces_and_parentheses_is_skipped() {
         let stat = "42 (a ) b) S 1 42 42 0 -1 4194304 100 0 0 0 700 55 3 4 20 0 9 0 12345 1000 200 18446744";
         assert_eq!(cpu_ticks(stat), Some(755));
         assert_eq!(cpu_ticks("42 (x) S 1"), None);
     }
 
     #[test]
-    fn this_process_uses_something() {
+    fn reads_the_usage_of_this_process() {
         assert!(resident_bytes(std::process::id()).unwrap() > 100_000);
         assert!(own_cpu_time() > Duration::ZERO);
         cpu_time(std::process::id()).unwrap();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use mainstem_load::flow::{Flow, Subjects, WINDOW_BYTES};
 use mainstem_load::idle::Idle;
-use mainstem_load::latency::Steady;
+use mainstem_load::latency::FixedRateLatency;
 use mainstem_load::progress::Progress;
 use mainstem_load::protocol::Protocol;
 use mainstem_load::request::Requests;
@@ -98,7 +98,7 @@ fn without_subscribers_messages_are_counted() {
 }
 
 #[test]
-fn an_end_by_time_sends_whole_messages() {
+fn timed_stop_sends_only_complete_messages() {
     let flow = Flow {
         stop: Stop::After(Duration::from_millis(100)),
         ..flow(2, 2)
@@ -112,16 +112,16 @@ fn an_end_by_time_sends_whole_messages() {
 }
 
 #[test]
-fn a_subscriber_that_is_cut_ends_the_run() {
+fn disconnected_subscriber_fails_the_run() {
     let error = flow(1, 2)
-        .run(&stub::start(Fault::CutSubscriber), &Progress::hidden())
+        .run(&stub::start(Fault::DisconnectSubscriber), &Progress::hidden())
         .unwrap_err();
     let text = format!("{error:#}");
     assert!(text.starts_with("subscriber "), "{text}");
 }
 
 #[test]
-fn an_error_of_the_server_is_repeated() {
+fn server_errors_are_reported() {
     let error = flow(1, 1)
         .run(&stub::start(Fault::RefuseLogin), &Progress::hidden())
         .unwrap_err();
@@ -148,8 +148,8 @@ fn requests_are_answered() {
 }
 
 #[test]
-fn a_steady_stream_arrives_whole() {
-    let steady = Steady {
+fn fixed_rate_run_delivers_every_message() {
+    let benchmark = FixedRateLatency {
         publishers: 2,
         subscribers: 3,
         subject: "test".to_owned(),
@@ -158,7 +158,7 @@ fn a_steady_stream_arrives_whole() {
         stop: Stop::AfterMessages(200),
         background: Background::NONE,
     };
-    let report = steady
+    let report = benchmark
         .run(&stub::start(Fault::None), &Progress::hidden())
         .unwrap();
     assert_eq!((report.published, report.count, report.lost), (400, 1200, 0));

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use mainstem_core::config::CoreLimits;
 use mainstem_core::interest::NodeInterest;
-use mainstem_core::{BufferPool, Conn, ConnIo, Cut, Encoder, Entry, Node, Outbound, Publisher, Run, Worker};
+use mainstem_core::{
+    BufferPool, Conn, ConnIo, DisconnectReason, Encoder, Entry, Node, Outbound, Publisher, Run, Worker,
+};
 
 const SUBSCRIPTIONS: usize = 200_000;
 /// Messages per read batch.
@@ -72,7 +74,7 @@ impl ConnIo for Sink {
         out.advance(out.pending(), pool);
     }
 
-    fn cut(&self, _reason: Cut) {}
+    fn disconnect(&self, _reason: DisconnectReason) {}
 
     fn no_responders(&self, _subject: &[u8], _reply: &[u8]) {}
 }

@@ -14,22 +14,22 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::places::{Places, connected};
+use crate::addresses::{AddressBook, reported_nodes};
 
 /// Timeout for probing one address.
-const ANSWER: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time within which most running nodes respond.
-const SOON: Duration = Duration::from_millis(10);
+const PROMPT_RESPONSE_TIME: Duration = Duration::from_millis(10);
 
 /// Interval between probe rounds before the node is in a cluster, and after.
-const PAUSE: Duration = Duration::from_millis(100);
-const LATER_PAUSE: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum interval between rounds while some address does not respond.
-const MISSING_PAUSE: Duration = Duration::from_secs(1);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Rounds without a response after which a candidate is presumed dead, and the vote for it withdrawn.
-const PATIENCE_ROUNDS: u32 = 50;
+const MAX_MISSED_ROUNDS: u32 = 50;
 
 /// The result of a probe round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub enum Decision {
     /// No decision is possible yet.
     Wait,
     /// This node bootstraps the cluster, together with the nodes that voted for it.
-    Begin,
+    Bootstrap,
     /// A cluster exists, and will admit this node.
     Join,
 }
@@ -53,8 +53,8 @@ pub struct Discovery {
     vote: Vote,
     /// The nodes that voted for this one in the last round, with their addresses.
     voters: BTreeMap<NodeId, String>,
-    places: Places,
-    seen: watch::Sender<BTreeMap<NodeId, String>>,
+    address_book: AddressBook,
+    discovered: watch::Sender<BTreeMap<NodeId, String>>,
 }
 
 /// This node's vote for the node that should bootstrap the cluster.
@@ -66,7 +66,7 @@ struct Vote {
 }
 
 /// The response of each configured address, if any.
-type Answers = Vec<Option<Hello>>;
+type Responses = Vec<Option<Hello>>;
 
 impl Discovery {
     /// `own` is this node's `Hello`, which says whether it is already in a cluster.
@@ -75,7 +75,7 @@ impl Discovery {
             node: own.node_id,
             missed: 0,
         };
-        let (seen, _) = watch::channel(BTreeMap::new());
+        let (discovered, _) = watch::channel(BTreeMap::new());
         let discovery = Self {
             transport,
             addresses,
@@ -83,24 +83,24 @@ impl Discovery {
             own,
             vote,
             voters: BTreeMap::new(),
-            places: Places::default(),
-            seen,
+            address_book: AddressBook::default(),
+            discovered,
         };
-        discovery.tell();
+        discovery.publish_hello();
         discovery
     }
 
     /// Requires the vote of the node at `founder`, one of the configured addresses, for bootstrapping. This keeps added nodes
     /// that form a majority of the list from starting their own cluster while the original ones are unreachable.
     #[must_use]
-    pub fn only_with(mut self, founder: &str) -> Self {
+    pub fn require_founder(mut self, founder: &str) -> Self {
         self.founder = self.addresses.iter().position(|address| address == founder);
         self
     }
 
     /// Watches the discovered nodes and their addresses.
-    pub fn seen(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
-        self.seen.subscribe()
+    pub fn discovered(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
+        self.discovered.subscribe()
     }
 
     /// Returns the other nodes that voted for this one. They become its founding members, and any rival majority would need one
@@ -116,23 +116,23 @@ impl Discovery {
             if self.own.initialised {
                 return Decision::Join;
             }
-            let answers = self.ask().await;
-            self.vote = next_vote(self.vote, &self.own, &answers);
-            self.voters = found(&self.own, &self.addresses, &answers);
-            let votes: BTreeMap<NodeId, NodeId> = answers
+            let responses = self.probe_all().await;
+            self.vote = next_vote(self.vote, &self.own, &responses);
+            self.voters = responders(&self.own, &self.addresses, &responses);
+            let votes: BTreeMap<NodeId, NodeId> = responses
                 .iter()
                 .flatten()
-                .map(|hello| (hello.node_id, voted(hello)))
+                .map(|hello| (hello.node_id, vote_of(hello)))
                 .collect();
             self.voters
                 .retain(|id, _| votes.get(id) == Some(&self.own.node_id));
-            self.tell();
-            match decide(&self.own, self.vote.node, &answers, self.founder) {
-                Decision::Wait => tokio::time::sleep(PAUSE).await,
+            self.publish_hello();
+            match decide(&self.own, self.vote.node, &responses, self.founder) {
+                Decision::Wait => tokio::time::sleep(PROBE_INTERVAL).await,
                 decision => {
                     // Advertise membership, so that this node's vote cannot bootstrap another cluster.
                     self.own.initialised = true;
-                    self.tell();
+                    self.publish_hello();
                     return decision;
                 }
             }
@@ -140,29 +140,29 @@ impl Discovery {
     }
 
     /// Keeps probing forever, to track the nodes' addresses.
-    pub async fn keep_looking(mut self) {
-        let mut pause = PAUSE;
+    pub async fn track_peers(mut self) {
+        let mut interval = PROBE_INTERVAL;
         loop {
             let transport = Arc::clone(&self.transport);
             // An incoming stream may be from a new node, so restart the round instead of waiting for slow addresses.
-            let answers = tokio::select! {
-                answers = self.ask() => answers,
-                () = transport.opened() => continue,
+            let responses = tokio::select! {
+                responses = self.probe_all() => responses,
+                () = transport.stream_opened() => continue,
             };
-            let all_known = answers.iter().all(Option::is_some);
-            self.tell();
-            pause = if all_known {
-                LATER_PAUSE
+            let all_known = responses.iter().all(Option::is_some);
+            self.publish_hello();
+            interval = if all_known {
+                IDLE_PROBE_INTERVAL
             } else {
-                (pause * 2).min(MISSING_PAUSE)
+                (interval * 2).min(MAX_RETRY_INTERVAL)
             };
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                () = transport.opened() => {
-                    pause = PAUSE;
+                () = tokio::time::sleep(interval) => {}
+                () = transport.stream_opened() => {
+                    interval = PROBE_INTERVAL;
                     if all_known {
                         // All configured addresses have responded, so a new node must be at another one.
-                        self.find_places(&answers, transport.take_met());
+                        self.update_addresses(&responses, transport.take_discovered());
                     }
                 }
             }
@@ -171,59 +171,65 @@ impl Discovery {
 
     /// Probes all addresses. Responders are recorded at once, and nodes that connected from elsewhere once the prompt responses
     /// are in.
-    async fn ask(&mut self) -> Answers {
-        let mut questions = JoinSet::new();
+    async fn probe_all(&mut self) -> Responses {
+        let mut probes = JoinSet::new();
         for (at, address) in self.addresses.iter().cloned().enumerate() {
             let transport = Arc::clone(&self.transport);
-            questions.spawn(async move { (at, transport.hello(&address, ANSWER).await.ok()) });
+            probes.spawn(async move { (at, transport.hello(&address, PROBE_TIMEOUT).await.ok()) });
         }
-        let mut answers = vec![None; self.addresses.len()];
-        let soon = Instant::now() + SOON;
+        let mut responses = vec![None; self.addresses.len()];
+        let soon = Instant::now() + PROMPT_RESPONSE_TIME;
         loop {
-            let asked = match timeout_at(soon, questions.join_next()).await {
-                Ok(asked) => asked,
+            let finished = match timeout_at(soon, probes.join_next()).await {
+                Ok(finished) => finished,
                 Err(_) => {
-                    self.find_places(&answers, self.transport.take_met());
-                    questions.join_next().await
+                    self.update_addresses(&responses, self.transport.take_discovered());
+                    probes.join_next().await
                 }
             };
-            match asked {
-                Some(Ok((at, answer))) => answers[at] = answer,
+            match finished {
+                Some(Ok((at, response))) => responses[at] = response,
                 Some(Err(_)) => {}
                 None => break,
             }
-            self.find_places(&answers, BTreeMap::new());
+            self.update_addresses(&responses, BTreeMap::new());
         }
-        self.find_places(&answers, self.transport.take_met());
-        answers
+        self.update_addresses(&responses, self.transport.take_discovered());
+        responses
     }
 
     /// Updates the known addresses from the responses, from `met` (nodes that opened a stream to this one), and from the peers
     /// that the responses list.
-    fn find_places(&mut self, answers: &Answers, met: BTreeMap<NodeId, String>) {
+    fn update_addresses(&mut self, responses: &Responses, met: BTreeMap<NodeId, String>) {
         let (own, now) = (self.own.node_id, Instant::now());
         let transport = &self.transport;
-        self.places
-            .look(|id| transport.is_connected(id, Service::Live), now);
+        self.address_book
+            .refresh(|id| transport.is_connected(id, Service::Live), now);
         // A response at a configured address takes precedence over the address that a node connects from.
-        for (id, address) in met.into_iter().chain(found(&self.own, &self.addresses, answers)) {
-            self.places.is_at(id, &address, now);
+        for (id, address) in met
+            .into_iter()
+            .chain(responders(&self.own, &self.addresses, responses))
+        {
+            self.address_book.confirm(id, &address, now);
         }
-        let told = answers.iter().flatten().flat_map(|hello| connected(&hello.extra));
-        for (id, address) in told.filter(|(id, _)| *id != own) {
-            self.places.may_be_at(id, &address, now);
+        let reported = responses
+            .iter()
+            .flatten()
+            .flat_map(|hello| reported_nodes(&hello.extra));
+        for (id, address) in reported.filter(|(id, _)| *id != own) {
+            self.address_book.add_hint(id, &address, now);
         }
-        let places = self.places.all();
-        self.seen.send_if_modified(|seen| {
-            let is_other = *seen != places;
-            *seen = places;
-            is_other
+        let known = self.address_book.all();
+        self.discovered.send_if_modified(|discovered| {
+            let has_changed = *discovered != known;
+            *discovered = known;
+            has_changed
         });
     }
 
-    fn tell(&self) {
+    fn publish_hello(&self) {
         let mut extra = self.vote.node.to_le_bytes().to_vec();
-        for (id, address) in self.seen.borrow().iter() {
+        for (id, address) in self.discovered.borrow().iter() {
             // Advertise only connected nodes, so that all nodes eventually forget a departed one.
             if self.transport.is_connected(*id, Service::Live)
                 && let Ok(len) = u16::try_from(address.len())
@@ -241,9 +247,9 @@ impl Discovery {
 }
 
 /// Returns the other nodes that responded, each with its advertised address, or else the one at which it responded.
-fn found(own: &Hello, addresses: &[String], answers: &Answers) -> BTreeMap<NodeId, String> {
+fn responders(own: &Hello, addresses: &[String], responses: &Responses) -> BTreeMap<NodeId, String> {
     let mut found = BTreeMap::new();
-    for (address, hello) in addresses.iter().zip(answers) {
+    for (address, hello) in addresses.iter().zip(responses) {
         let Some(hello) = hello.as_ref().filter(|hello| hello.node_id != own.node_id) else {
             continue;
         };
@@ -255,19 +261,20 @@ fn found(own: &Hello, addresses: &[String], answers: &Answers) -> BTreeMap<NodeI
     found
 }
 
-fn voted(hello: &Hello) -> NodeId {
+fn vote_of(hello: &Hello) -> NodeId {
     let vote: Option<[u8; 8]> = hello.extra.get(..8).and_then(|bytes| bytes.try_into().ok());
     vote.map_or(0, NodeId::from_le_bytes)
 }
 
 /// Computes this node's next vote. It stays with a responding candidate, unless that now votes for another node; otherwise nodes
 /// that start one by one could each hold one vote forever. A vote for this node itself moves to a lower ID at once.
-fn next_vote(vote: Vote, own: &Hello, answers: &Answers) -> Vote {
-    let mut ids: Vec<NodeId> = answers.iter().flatten().map(|hello| hello.node_id).collect();
+fn next_vote(vote: Vote, own: &Hello, responses: &Responses) -> Vote {
+    let mut ids: Vec<NodeId> = responses.iter().flatten().map(|hello| hello.node_id).collect();
     ids.push(own.node_id);
     let lowest = ids.iter().copied().min().unwrap_or(own.node_id);
-    let gave_way = |hello: &Hello| hello.node_id == vote.node && ![0, vote.node].contains(&voted(hello));
-    if vote.node == own.node_id || answers.iter().flatten().any(gave_way) {
+    let has_deferred =
+        |hello: &Hello| hello.node_id == vote.node && ![0, vote.node].contains(&vote_of(hello));
+    if vote.node == own.node_id || responses.iter().flatten().any(has_deferred) {
         return Vote {
             node: lowest,
             missed: 0,
@@ -275,7 +282,7 @@ fn next_vote(vote: Vote, own: &Hello, answers: &Answers) -> Vote {
     }
     match ids.contains(&vote.node) {
         true => Vote { missed: 0, ..vote },
-        false if vote.missed < PATIENCE_ROUNDS => Vote {
+        false if vote.missed < MAX_MISSED_ROUNDS => Vote {
             missed: vote.missed + 1,
             ..vote
         },
@@ -286,9 +293,9 @@ fn next_vote(vote: Vote, own: &Hello, answers: &Answers) -> Vote {
     }
 }
 
-fn decide(own: &Hello, vote: NodeId, answers: &Answers, founder: Option<usize>) -> Decision {
+fn decide(own: &Hello, vote: NodeId, responses: &Responses, founder: Option<usize>) -> Decision {
     let others = || {
-        answers
+        responses
             .iter()
             .flatten()
             .filter(|hello| hello.node_id != own.node_id)
@@ -297,14 +304,17 @@ fn decide(own: &Hello, vote: NodeId, answers: &Answers, founder: Option<usize>) 
         return Decision::Join;
     }
     // This node counts towards the total even if none of the configured addresses is its own.
-    let own_address = answers.iter().flatten().any(|hello| hello.node_id == own.node_id);
-    let addresses = answers.len() + usize::from(!own_address);
-    let others_for = others().filter(|hello| voted(hello) == own.node_id).count();
+    let own_address = responses
+        .iter()
+        .flatten()
+        .any(|hello| hello.node_id == own.node_id);
+    let addresses = responses.len() + usize::from(!own_address);
+    let others_for = others().filter(|hello| vote_of(hello) == own.node_id).count();
     let votes = others_for + usize::from(vote == own.node_id);
-    let is_for = |hello: &Hello| hello.node_id == own.node_id || voted(hello) == own.node_id;
-    let is_founded = founder.is_none_or(|at| answers[at].as_ref().is_some_and(is_for));
+    let is_for = |hello: &Hello| hello.node_id == own.node_id || vote_of(hello) == own.node_id;
+    let is_founded = founder.is_none_or(|at| responses[at].as_ref().is_some_and(is_for));
     match vote == own.node_id && votes * 2 > addresses && is_founded {
-        true => Decision::Begin,
+        true => Decision::Bootstrap,
         false => Decision::Wait,
     }
 }
@@ -333,52 +343,55 @@ mod tests {
     }
 
     #[test]
-    fn who_has_most_votes_begins() {
+    fn node_with_a_majority_bootstraps() {
         let own = hello(1, 1);
         let table = [
             // A single node without an address list.
-            (vec![], Decision::Begin),
-            (vec![Some(own.clone())], Decision::Begin),
+            (vec![], Decision::Bootstrap),
+            (vec![Some(own.clone())], Decision::Bootstrap),
             // One of three is not a majority.
             (vec![Some(own.clone()), None, None], Decision::Wait),
             (vec![Some(own.clone()), Some(hello(2, 2)), None], Decision::Wait),
-            (vec![Some(own.clone()), Some(hello(2, 1)), None], Decision::Begin),
+            (
+                vec![Some(own.clone()), Some(hello(2, 1)), None],
+                Decision::Bootstrap,
+            ),
             (vec![None, Some(hello(2, 1)), None], Decision::Wait),
-            (vec![Some(hello(2, 1)), Some(hello(3, 1))], Decision::Begin),
+            (vec![Some(hello(2, 1)), Some(hello(3, 1))], Decision::Bootstrap),
             (
                 vec![Some(own.clone()), Some(hello(2, 1)), Some(member(3))],
                 Decision::Join,
             ),
         ];
-        for (answers, decision) in table {
-            assert_eq!(decide(&own, 1, &answers, None), decision, "{answers:?}");
+        for (responses, decision) in table {
+            assert_eq!(decide(&own, 1, &responses, None), decision, "{responses:?}");
         }
         assert_eq!(decide(&own, 2, &vec![Some(hello(2, 2))], None), Decision::Wait);
     }
 
     #[test]
-    fn nothing_begins_without_the_founder() {
+    fn bootstrap_requires_the_founders_vote() {
         let own = hello(1, 1);
         let (two, three) = (Some(hello(2, 1)), Some(hello(3, 1)));
         let without = |founder| {
-            let answers = vec![None, Some(own.clone()), two.clone()];
-            decide(&own, 1, &answers, founder)
+            let responses = vec![None, Some(own.clone()), two.clone()];
+            decide(&own, 1, &responses, founder)
         };
-        assert_eq!(without(None), Decision::Begin);
+        assert_eq!(without(None), Decision::Bootstrap);
         assert_eq!(without(Some(0)), Decision::Wait);
-        assert_eq!(without(Some(1)), Decision::Begin, "it is the founder itself");
-        let answers = vec![Some(hello(3, 3)), Some(own.clone()), two.clone()];
+        assert_eq!(without(Some(1)), Decision::Bootstrap, "it is the founder itself");
+        let responses = vec![Some(hello(3, 3)), Some(own.clone()), two.clone()];
         assert_eq!(
-            decide(&own, 1, &answers, Some(0)),
+            decide(&own, 1, &responses, Some(0)),
             Decision::Wait,
             "its vote is another's"
         );
-        let answers = vec![three, Some(own.clone()), two];
-        assert_eq!(decide(&own, 1, &answers, Some(0)), Decision::Begin);
+        let responses = vec![three, Some(own.clone()), two];
+        assert_eq!(decide(&own, 1, &responses, Some(0)), Decision::Bootstrap);
     }
 
     #[test]
-    fn who_names_no_address_is_where_it_answered() {
+    fn node_without_an_advertised_address_uses_the_probed_one() {
         let at = |id, address: &str, anywhere| {
             Some(Hello {
                 address: address.to_owned(),
@@ -387,26 +400,26 @@ mod tests {
             })
         };
         let list = ["a:1", "b:1", "10.0.0.2:1", "c:1", "d:1"].map(str::to_owned);
-        let answers = vec![
+        let responses = vec![
             at(1, "one:1", true),
             at(2, "two:1", true),
             at(2, "two:1", true),
             at(3, "three:1", false),
             None,
         ];
-        let places = [(2, "b:1".to_owned()), (3, "three:1".to_owned())];
-        assert_eq!(found(&hello(1, 0), &list, &answers), BTreeMap::from(places));
+        let known = [(2, "b:1".to_owned()), (3, "three:1".to_owned())];
+        assert_eq!(responders(&hello(1, 0), &list, &responses), BTreeMap::from(known));
     }
 
     #[test]
-    fn a_vote_stays() {
+    fn vote_stays_until_its_candidate_is_gone() {
         let own = hello(5, 5);
         let mut vote = Vote { node: 5, missed: 0 };
         vote = next_vote(vote, &own, &vec![Some(hello(3, 3)), None]);
         assert_eq!(vote.node, 3);
         vote = next_vote(vote, &own, &vec![Some(hello(3, 3)), Some(hello(1, 1))]);
         assert_eq!(vote.node, 3, "a lower one came later");
-        for _ in 0..PATIENCE_ROUNDS {
+        for _ in 0..MAX_MISSED_ROUNDS {
             vote = next_vote(vote, &own, &vec![None, Some(hello(1, 1))]);
             assert_eq!(vote.node, 3);
         }
@@ -420,14 +433,14 @@ mod tests {
         let mut begun = None;
         for new in [5, 4, 3, 2, 1, 1, 1] {
             votes.entry(new).or_insert(Vote { node: new, missed: 0 });
-            let mut answers: Answers = votes
+            let mut responses: Responses = votes
                 .iter()
                 .map(|(id, vote)| Some(hello(*id, vote.node)))
                 .collect();
-            answers.resize(5, None);
+            responses.resize(5, None);
             for (id, vote) in &mut votes {
-                *vote = next_vote(*vote, &hello(*id, vote.node), &answers);
-                if decide(&hello(*id, vote.node), vote.node, &answers, None) == Decision::Begin {
+                *vote = next_vote(*vote, &hello(*id, vote.node), &responses);
+                if decide(&hello(*id, vote.node), vote.node, &responses, None) == Decision::Bootstrap {
                     begun = Some(*id);
                 }
             }
@@ -437,7 +450,7 @@ mod tests {
 
     /// At most one of five nodes bootstraps, whatever the order in which they see each other.
     #[test]
-    fn two_never_begin() {
+    fn at_most_one_node_bootstraps() {
         for seed in 0..2_000_u64 {
             let mut votes: Vec<Vote> = (0..5)
                 .map(|id| Vote {
@@ -454,17 +467,17 @@ mod tests {
                     continue;
                 }
                 let sees = |other: usize| (state >> (40 + other)) & 3 != 0 || other == node;
-                let answer = |other: usize| {
-                    let said = Hello {
+                let response = |other: usize| {
+                    let greeting = Hello {
                         initialised: begun.contains(&other),
                         ..hello(other as u64 + 1, votes[other].node)
                     };
-                    sees(other).then_some(said)
+                    sees(other).then_some(greeting)
                 };
-                let answers: Answers = (0..5).map(answer).collect();
+                let responses: Responses = (0..5).map(response).collect();
                 let own = hello(node as u64 + 1, votes[node].node);
-                votes[node] = next_vote(votes[node], &own, &answers);
-                if decide(&own, votes[node].node, &answers, None) == Decision::Begin {
+                votes[node] = next_vote(votes[node], &own, &responses);
+                if decide(&own, votes[node].node, &responses, None) == Decision::Bootstrap {
                     begun.insert(node);
                 }
             }

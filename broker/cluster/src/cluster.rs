@@ -7,7 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use mainstem_core::Node;
-use mainstem_transport::{Answer, Handler, NodeId, Service, Transport};
+use mainstem_transport::{Handler, NodeId, Responder, Service, Transport};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -25,7 +25,7 @@ pub struct Options {
     pub window_bytes: usize,
     /// Time without a response after which a peer counts as unreachable, even if the transport is connected. The default is 10
     /// s.
-    pub answer_timeout: Duration,
+    pub response_timeout: Duration,
 }
 
 impl Default for Options {
@@ -33,7 +33,7 @@ impl Default for Options {
         Self {
             name: String::new(),
             window_bytes: 8 << 20,
-            answer_timeout: Duration::from_secs(10),
+            response_timeout: Duration::from_secs(10),
         }
     }
 }
@@ -43,7 +43,7 @@ pub struct Cluster {
     shared: Arc<Shared>,
     runtime: Handle,
     /// Serializes changes to the set of peers.
-    changing: Mutex<()>,
+    peers_lock: Mutex<()>,
 }
 
 pub(crate) type Links = BTreeMap<NodeId, Arc<Link>>;
@@ -68,40 +68,40 @@ impl Cluster {
             urls: Urls::default(),
             links: ArcSwap::default(),
         });
-        let receiver = Receiver(Arc::downgrade(&shared));
-        shared.transport.serve(Service::Live, Arc::new(receiver));
+        let handler = LinkHandler(Arc::downgrade(&shared));
+        shared.transport.serve(Service::Live, Arc::new(handler));
         Arc::new(Self {
             shared,
             runtime: Handle::current(),
-            changing: Mutex::default(),
+            peers_lock: Mutex::default(),
         })
     }
 
     /// Sets the peers, ignoring this node. The addresses are only for monitoring; the transport is configured separately. Links
     /// to omitted peers are closed, and their interest is removed.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, String>) {
-        let _changing = self.changing.lock();
-        let before = self.shared.links.load_full();
-        let own = self.shared.transport.node_id();
-        let mut now = Links::new();
+        let _guard = self.peers_lock.lock();
+        let previous = self.shared.links.load_full();
+        let own_id = self.shared.transport.node_id();
+        let mut links = Links::new();
         let mut new = Vec::new();
-        for (id, address) in peers.into_iter().filter(|(id, _)| *id != own) {
-            let link = before.get(&id).cloned().unwrap_or_else(|| {
+        for (id, address) in peers.into_iter().filter(|(id, _)| *id != own_id) {
+            let link = previous.get(&id).cloned().unwrap_or_else(|| {
                 let link = Arc::new(Link::new(id));
                 new.push(Arc::clone(&link));
                 link
             });
             link.set_address(address);
-            now.insert(id, link);
+            links.insert(id, link);
         }
-        for link in before.values().filter(|link| !now.contains_key(&link.id())) {
+        for link in previous.values().filter(|link| !links.contains_key(&link.id())) {
             link.stop();
         }
-        self.shared.links.store(Arc::new(now));
+        self.shared.links.store(Arc::new(links));
         for link in new {
             let task = self
                 .runtime
-                .spawn(Arc::clone(&link).keep(Arc::clone(&self.shared)));
+                .spawn(Arc::clone(&link).maintain(Arc::clone(&self.shared)));
             link.set_task(task.abort_handle());
         }
         self.shared.urls_changed();
@@ -120,7 +120,7 @@ impl Cluster {
 
     /// Sets the callback for changes of [`Cluster::urls`], replacing any earlier one. Calls are serialized. The callback must
     /// not block, or change peers or URLs.
-    pub fn on_urls(&self, changed: impl Fn(ClientUrls) + Send + Sync + 'static) {
+    pub fn on_urls_changed(&self, changed: impl Fn(ClientUrls) + Send + Sync + 'static) {
         self.shared.urls.set_callback(Box::new(changed));
     }
 
@@ -150,41 +150,41 @@ impl Shared {
     }
 
     pub(crate) fn urls_changed(&self) {
-        self.urls.tell(|| self.all_urls());
+        self.urls.notify_if_changed(|| self.all_urls());
     }
 
-    fn with_link(&self, id: NodeId, with: impl FnOnce(&Arc<Link>)) {
+    fn with_link(&self, id: NodeId, action: impl FnOnce(&Arc<Link>)) {
         if let Some(link) = self.links.load().get(&id) {
-            with(link);
+            action(link);
         }
     }
 }
 
 /// Dispatches the transport's events to the links.
-struct Receiver(Weak<Shared>);
+struct LinkHandler(Weak<Shared>);
 
-impl Receiver {
-    fn with_link(&self, id: NodeId, with: impl FnOnce(&Arc<Link>, &Shared)) {
+impl LinkHandler {
+    fn with_link(&self, id: NodeId, action: impl FnOnce(&Arc<Link>, &Shared)) {
         if let Some(shared) = self.0.upgrade() {
-            shared.with_link(id, |link| with(link, &shared));
+            shared.with_link(id, |link| action(link, &shared));
         }
     }
 }
 
-impl Handler for Receiver {
+impl Handler for LinkHandler {
     fn message(&self, from: NodeId, body: Bytes) {
-        self.with_link(from, |link, shared| link.take(&body, shared));
+        self.with_link(from, |link, shared| link.on_message(&body, shared));
     }
 
-    fn request(&self, from: NodeId, body: Bytes, answer: Answer) {
-        self.with_link(from, |link, _| link.answer(&body, answer));
+    fn request(&self, from: NodeId, body: Bytes, responder: Responder) {
+        self.with_link(from, |link, _| link.on_request(&body, responder));
     }
 
-    fn up(&self, peer: NodeId) {
-        self.with_link(peer, |link, _| link.set_up(true));
+    fn on_connected(&self, peer: NodeId) {
+        self.with_link(peer, |link, _| link.set_connected(true));
     }
 
-    fn down(&self, peer: NodeId) {
-        self.with_link(peer, |link, _| link.set_up(false));
+    fn on_disconnected(&self, peer: NodeId) {
+        self.with_link(peer, |link, _| link.set_connected(false));
     }
 }

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::{Peer, PeerMessage, Wanted};
-use mainstem_transport::Answer;
+use mainstem_core::{Peer, PeerInterest, PeerMessage};
+use mainstem_transport::Responder;
 use parking_lot::Mutex;
 
 use crate::codec::{Malformed, Record, Status, decode};
@@ -16,26 +16,26 @@ pub(crate) struct Inbound {
     state: State,
     /// Messages received since the peer opened its link.
     count: u64,
-    pending: Arc<Pending>,
+    fence_guard: Arc<FenceGuard>,
     /// The interest received so far during a resynchronization. Earlier interest is kept until that completes, so that no
     /// subscription is missing in between.
-    named: Option<HashSet<Key>>,
+    resynced: Option<HashSet<InterestKey>>,
 }
 
 /// A peer's client URLs of one kind.
-pub(crate) enum Found {
+pub(crate) enum UrlUpdate {
     Tcp(Vec<String>),
     Websocket(Vec<String>),
 }
 
 /// Account, filter and queue group.
-type Key = (Box<str>, Box<[u8]>, Option<Box<[u8]>>);
+type InterestKey = (Box<str>, Box<[u8]>, Option<Box<[u8]>>);
 
-fn key(wanted: &Wanted<'_>) -> Key {
+fn key(interest: &PeerInterest<'_>) -> InterestKey {
     (
-        Box::from(wanted.account),
-        Box::from(wanted.filter),
-        wanted.queue.map(Box::from),
+        Box::from(interest.account),
+        Box::from(interest.filter),
+        interest.queue.map(Box::from),
     )
 }
 
@@ -52,13 +52,13 @@ enum State {
 /// Shared by all messages received since the last fence. The next fence is answered when the last of them is handled and drops
 /// it.
 #[derive(Default)]
-struct Pending(Mutex<Option<Answer>>);
+struct FenceGuard(Mutex<Option<Responder>>);
 
-impl Drop for Pending {
+impl Drop for FenceGuard {
     fn drop(&mut self) {
-        let answer = self.0.get_mut().take();
-        if let Some(answer) = answer {
-            answer.send(Status::Good.encode());
+        let responder = self.0.get_mut().take();
+        if let Some(responder) = responder {
+            responder.send(Status::Accepted.encode());
         }
     }
 }
@@ -71,70 +71,70 @@ impl Inbound {
 
     /// Resets the state when the peer opens its link.
     pub(crate) fn open(&mut self, peer: &Peer) {
-        let knew_any = peer.traffic().wanted > 0;
+        let had_interest = peer.traffic().interest_entries > 0;
         *self = Self {
             state: State::Open,
-            named: knew_any.then(HashSet::new),
+            resynced: had_interest.then(HashSet::new),
             ..Self::default()
         };
     }
 
     /// Removes the interest of a peer that has become unreachable.
     pub(crate) fn forget(&mut self, peer: &Peer) {
-        peer.forget_wanted();
+        peer.clear_interest();
         self.state = State::Unknown;
     }
 
     /// Processes one message, and passes any client URLs in it to `urls`.
-    pub(crate) fn take(
+    pub(crate) fn on_message(
         &mut self,
         peer: &Peer,
         message: &Bytes,
-        urls: &mut dyn FnMut(Found),
+        urls: &mut dyn FnMut(UrlUpdate),
     ) -> Result<(), Malformed> {
         if self.state == State::Refused {
             return Ok(());
         }
         self.count += 1;
         let is_open = self.is_open();
-        let named = &mut self.named;
-        let mut is_whole = false;
-        let mut arrival = peer.arrival();
+        let resynced = &mut self.resynced;
+        let mut is_complete = false;
+        let mut arrival = peer.inbound_batch();
         let decoded = decode(message, &mut |record| match record {
             // Ignore interest changes without the initial interest that they apply to.
-            Record::Message(PeerMessage::Wanted(_)) if !is_open => {}
+            Record::Message(PeerMessage::Interest(_)) if !is_open => {}
             Record::Message(message) => {
-                if let (Some(named), PeerMessage::Wanted(wanted)) = (&mut *named, &message) {
-                    named.insert(key(wanted));
+                if let (Some(resynced), PeerMessage::Interest(interest)) = (&mut *resynced, &message) {
+                    resynced.insert(key(interest));
                 }
-                arrival.take(&message);
+                arrival.push(&message);
             }
-            Record::Urls(found) => urls(Found::Tcp(found)),
-            Record::WebsocketUrls(found) => urls(Found::Websocket(found)),
-            Record::Whole => is_whole = true,
+            Record::Urls(list) => urls(UrlUpdate::Tcp(list)),
+            Record::WebsocketUrls(list) => urls(UrlUpdate::Websocket(list)),
+            Record::InterestComplete => is_complete = true,
         });
-        arrival.finish(Arc::clone(&self.pending));
-        if let Some(named) = self.named.take_if(|_| is_whole && is_open) {
-            peer.retain_wanted(&|wanted| named.contains(&key(wanted)));
+        arrival.finish(Arc::clone(&self.fence_guard));
+        if let Some(resynced) = self.resynced.take_if(|_| is_complete && is_open) {
+            peer.retain_interest(&|interest| resynced.contains(&key(interest)));
         }
         if decoded.is_err() {
-            peer.forget_wanted();
+            peer.clear_interest();
             self.state = State::Refused;
         }
         decoded
     }
 
     /// Answers a fence once its `count` messages have been handled, or requests a resync if any are missing.
-    pub(crate) fn fence(&mut self, count: u64, answer: Answer) {
+    pub(crate) fn fence(&mut self, count: u64, responder: Responder) {
         match self.state {
-            State::Refused => answer.send(Status::Refused.encode()),
+            State::Refused => responder.send(Status::Refused.encode()),
             State::Open if self.count == count => {
-                let pending = std::mem::take(&mut self.pending);
-                *pending.0.lock() = Some(answer);
+                let fence_guard = std::mem::take(&mut self.fence_guard);
+                *fence_guard.0.lock() = Some(responder);
             }
             State::Open | State::Unknown => {
                 self.state = State::Unknown;
-                answer.send(Status::Again.encode());
+                responder.send(Status::Resync.encode());
             }
         }
     }

@@ -11,14 +11,14 @@
 //! data, after which the link reopens. Two nodes are linked only if each reaches the other, since the interest of an unreachable
 //! node is useless.
 
+mod addresses;
 mod bootstrap;
 mod cluster;
 mod codec;
 mod inbound;
 mod link;
 mod outgoing;
-mod places;
-mod present;
+mod probe;
 mod snapshot;
 mod urls;
 
@@ -28,6 +28,6 @@ pub use cluster::{Cluster, Options};
 #[cfg(fuzzing)]
 pub use codec::hear;
 pub use mainstem_transport::NodeId;
-pub use present::{Present, present};
+pub use probe::{RunningPeers, probe_peers};
 pub use snapshot::PeerSnapshot;
 pub use urls::ClientUrls;

@@ -7,22 +7,22 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use mainstem_core::{Peer, PeerError};
-use mainstem_transport::{Answer, NodeId, Service};
+use mainstem_transport::{NodeId, Responder, Service};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
 use crate::cluster::Shared;
-use crate::codec::{Packer, Request, Status, opened};
-use crate::inbound::{Found, Inbound};
-use crate::outgoing::{End, Outgoing};
+use crate::codec::{Packer, Request, Status, open_response};
+use crate::inbound::{Inbound, UrlUpdate};
+use crate::outgoing::{LinkEnd, Outgoing};
 use crate::snapshot::PeerSnapshot;
 use crate::urls::ClientUrls;
 
 /// Interval between keepalive fences, which confirm that the peer is processing messages.
-const BEAT: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Initial and maximum delay before reopening a failed link.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
+const REOPEN_BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
 type OwnUrls = watch::Receiver<Arc<ClientUrls>>;
 
@@ -33,26 +33,26 @@ pub(crate) struct Link {
     peer: OnceLock<Peer>,
     inbound: Mutex<Inbound>,
     /// Whether the transport's stream to the peer is connected.
-    up: watch::Sender<bool>,
+    connected: watch::Sender<bool>,
     /// The outgoing link is open, so messages for the peer are sent.
     is_open: AtomicBool,
     /// Notified when the peer reports that it lacks this node's interest.
-    asked: Notify,
+    interest_requested: Notify,
     task: Mutex<Option<AbortHandle>>,
     rtt_us: AtomicU64,
-    unanswered_bytes: AtomicUsize,
-    facts: Mutex<Facts>,
+    unacked_bytes: AtomicUsize,
+    info: Mutex<PeerInfo>,
 }
 
 /// A peer's details, for monitoring and client discovery.
 #[derive(Default)]
-struct Facts {
+struct PeerInfo {
     address: String,
     name: String,
     urls: ClientUrls,
     /// The times at which the link opened and the peer last responded.
-    since: Option<SystemTime>,
-    heard: Option<SystemTime>,
+    opened_at: Option<SystemTime>,
+    last_response_at: Option<SystemTime>,
 }
 
 impl Link {
@@ -61,13 +61,13 @@ impl Link {
             id,
             peer: OnceLock::new(),
             inbound: Mutex::default(),
-            up: watch::Sender::new(false),
+            connected: watch::Sender::new(false),
             is_open: AtomicBool::new(false),
-            asked: Notify::new(),
+            interest_requested: Notify::new(),
             task: Mutex::default(),
             rtt_us: AtomicU64::new(0),
-            unanswered_bytes: AtomicUsize::new(0),
-            facts: Mutex::default(),
+            unacked_bytes: AtomicUsize::new(0),
+            info: Mutex::default(),
         }
     }
 
@@ -76,15 +76,15 @@ impl Link {
     }
 
     pub(crate) fn set_address(&self, address: String) {
-        self.facts().address = address;
+        self.info().address = address;
     }
 
     pub(crate) fn urls(&self) -> ClientUrls {
-        self.facts().urls.clone()
+        self.info().urls.clone()
     }
 
-    pub(crate) fn set_up(&self, is_up: bool) {
-        self.up.send_replace(is_up);
+    pub(crate) fn set_connected(&self, is_connected: bool) {
+        self.connected.send_replace(is_connected);
     }
 
     pub(crate) fn set_task(&self, task: AbortHandle) {
@@ -99,11 +99,11 @@ impl Link {
 
     pub(crate) fn set_rtt(&self, rtt: Duration) {
         self.rtt_us.store(rtt.as_micros() as u64, Ordering::Relaxed);
-        self.facts().heard = Some(SystemTime::now());
+        self.info().last_response_at = Some(SystemTime::now());
     }
 
-    pub(crate) fn set_unanswered(&self, bytes: usize) {
-        self.unanswered_bytes.store(bytes, Ordering::Relaxed);
+    pub(crate) fn set_unacked_bytes(&self, bytes: usize) {
+        self.unacked_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Whether the link is open in both directions, so that interest is exchanged and messages flow.
@@ -115,38 +115,38 @@ impl Link {
         self.inbound.lock()
     }
 
-    fn facts(&self) -> MutexGuard<'_, Facts> {
-        self.facts.lock()
+    fn info(&self) -> MutexGuard<'_, PeerInfo> {
+        self.info.lock()
     }
 
     pub(crate) fn snapshot(&self) -> PeerSnapshot {
-        let facts = self.facts();
+        let info = self.info();
         PeerSnapshot {
             id: self.id,
-            name: facts.name.clone(),
-            address: facts.address.clone(),
+            name: info.name.clone(),
+            address: info.address.clone(),
             is_up: self.is_open.load(Ordering::Relaxed),
-            since: facts.since,
-            heard: facts.heard,
+            opened_at: info.opened_at,
+            last_response_at: info.last_response_at,
             traffic: self.peer.get().map(Peer::traffic).unwrap_or_default(),
-            unanswered_bytes: self.unanswered_bytes.load(Ordering::Relaxed),
+            unacked_bytes: self.unacked_bytes.load(Ordering::Relaxed),
             rtt_us: self.rtt_us.load(Ordering::Relaxed),
         }
     }
 
     /// Handles a message from the peer.
-    pub(crate) fn take(&self, message: &Bytes, shared: &Shared) {
+    pub(crate) fn on_message(&self, message: &Bytes, shared: &Shared) {
         let Some(peer) = self.peer.get() else { return };
         let mut is_changed = false;
-        let taken = self.inbound().take(peer, message, &mut |found| {
+        let result = self.inbound().on_message(peer, message, &mut |update| {
             is_changed = true;
-            let urls = &mut self.facts().urls;
-            match found {
-                Found::Tcp(found) => urls.tcp = found,
-                Found::Websocket(found) => urls.websocket = found,
+            let urls = &mut self.info().urls;
+            match update {
+                UrlUpdate::Tcp(update) => urls.tcp = update,
+                UrlUpdate::Websocket(update) => urls.websocket = update,
             }
         });
-        if let Err(error) = taken {
+        if let Err(error) = result {
             tracing::warn!(
                 peer = self.id,
                 "invalid message from peer, closing the link: {error}"
@@ -158,63 +158,65 @@ impl Link {
     }
 
     /// Handles a control request from the peer.
-    pub(crate) fn answer(&self, request: &[u8], answer: Answer) {
+    pub(crate) fn on_request(&self, request: &[u8], responder: Responder) {
         // The peer is not registered with the core yet. Dropping the request makes it retry.
         let Some(peer) = self.peer.get() else { return };
         match Request::decode(request) {
-            Ok(Request::Open { .. }) if !*self.up.borrow() => answer.send(Status::Unready.encode()),
-            Ok(Request::Open { name, asks }) => {
-                self.facts().name = name;
+            Ok(Request::Open { .. }) if !*self.connected.borrow() => {
+                responder.send(Status::NotReady.encode())
+            }
+            Ok(Request::Open { name, needs_interest }) => {
+                self.info().name = name;
                 self.inbound().open(peer);
-                answer.send(opened());
-                if asks {
-                    self.asked.notify_one();
+                responder.send(open_response());
+                if needs_interest {
+                    self.interest_requested.notify_one();
                 }
             }
-            Ok(Request::Fence { count }) => self.inbound().fence(count, answer),
+            Ok(Request::Fence { count }) => self.inbound().fence(count, responder),
             Err(error) => {
                 tracing::warn!(
                     peer = self.id,
                     "invalid request from peer, closing the link: {error}"
                 );
-                answer.send(Status::Refused.encode());
+                responder.send(Status::Refused.encode());
             }
         }
     }
 
     /// Keeps the link open, reopening it after failures, until the task is aborted.
-    pub(crate) async fn keep(self: Arc<Self>, shared: Arc<Shared>) {
-        let peer = self.take_place(&shared).await;
+    pub(crate) async fn maintain(self: Arc<Self>, shared: Arc<Shared>) {
+        let peer = self.register_peer(&shared).await;
         if shared.transport.is_connected(self.id, Service::Live) {
-            self.set_up(true);
+            self.set_connected(true);
         }
-        let mut up = self.up.subscribe();
-        let mut pause = PAUSE.0;
+        let mut connected = self.connected.subscribe();
+        let mut delay = REOPEN_BACKOFF.0;
         let mut was_linked = false;
-        let mut is_said = false;
-        while up.wait_for(|up| *up).await.is_ok() {
-            let (end, is_linked) = self.once(peer, &shared, was_linked).await;
-            was_linked = is_linked && matches!(end, End::Again(_));
+        let mut is_logged = false;
+        while connected.wait_for(|connected| *connected).await.is_ok() {
+            let (end, is_linked) = self.run_once(peer, &shared, was_linked).await;
+            was_linked = is_linked && matches!(end, LinkEnd::Resync(_));
             if is_linked {
-                (pause, is_said) = (PAUSE.0, false);
+                (delay, is_logged) = (REOPEN_BACKOFF.0, false);
             }
             if was_linked {
                 tracing::debug!(peer = self.id, "peer link: {end}");
                 continue;
             }
-            if !std::mem::replace(&mut is_said, true) {
+            if !std::mem::replace(&mut is_logged, true) {
                 tracing::info!(peer = self.id, "peer link is down: {end}");
             }
-            self.give_up(peer, &shared);
-            tokio::time::sleep(PAUSE.0).await;
+            self.on_unreachable(peer, &shared);
+            tokio::time::sleep(REOPEN_BACKOFF.0).await;
             // Retry early if the peer contacts this node, because it is then probably reachable.
-            let _ = tokio::time::timeout(pause - PAUSE.0, self.asked.notified()).await;
-            pause = (pause * 2).min(PAUSE.1);
+            let _ = tokio::time::timeout(delay - REOPEN_BACKOFF.0, self.interest_requested.notified()).await;
+            delay = (delay * 2).min(REOPEN_BACKOFF.1);
         }
     }
 
     /// Opens the link and runs it until it fails. Returns the reason, and whether it had opened.
-    async fn once(&self, peer: &Peer, shared: &Shared, was_linked: bool) -> (End, bool) {
+    async fn run_once(&self, peer: &Peer, shared: &Shared, was_linked: bool) -> (LinkEnd, bool) {
         let mut outgoing = match Outgoing::open(self, shared).await {
             Ok(outgoing) => outgoing,
             Err(end) => return (end, false),
@@ -226,84 +228,89 @@ impl Link {
     }
 
     /// Registers the peer with the core, retrying because a link that was just removed may still hold the slot.
-    async fn take_place(&self, shared: &Shared) -> &Peer {
-        let mut is_said = false;
+    async fn register_peer(&self, shared: &Shared) -> &Peer {
+        let mut is_logged = false;
         loop {
             match shared.node.add_peer(self.id) {
                 Ok(peer) => return self.peer.get_or_init(|| peer),
-                Err(error @ PeerError::TooMany) if !is_said => {
-                    is_said = true;
+                Err(error @ PeerError::TooMany) if !is_logged => {
+                    is_logged = true;
                     tracing::error!(peer = self.id, "cannot add peer: {error}");
                 }
                 Err(_) => {}
             }
-            tokio::time::sleep(PAUSE.0).await;
+            tokio::time::sleep(REOPEN_BACKOFF.0).await;
         }
     }
 
     /// Drops the queue, interest and URLs of an unreachable peer.
-    fn give_up(&self, peer: &Peer, shared: &Shared) {
+    fn on_unreachable(&self, peer: &Peer, shared: &Shared) {
         peer.close();
         self.inbound().forget(peer);
-        self.facts().urls = ClientUrls::default();
-        self.set_unanswered(0);
+        self.info().urls = ClientUrls::default();
+        self.set_unacked_bytes(0);
         shared.urls_changed();
     }
 
     /// Sends this node's full interest and then queued messages, until the link ends.
-    async fn run(&self, outgoing: &mut Outgoing<'_>, peer: &Peer, shared: &Shared) -> End {
+    async fn run(&self, outgoing: &mut Outgoing<'_>, peer: &Peer, shared: &Shared) -> LinkEnd {
         peer.open();
         self.is_open.store(true, Ordering::Release);
-        self.facts().since = Some(SystemTime::now());
+        self.info().opened_at = Some(SystemTime::now());
         let mut urls = shared.urls.subscribe();
-        let end = match self.tell_all(outgoing, peer, &mut urls).await {
-            Ok(()) => self.carry(outgoing, peer, urls).await,
+        let end = match self.send_initial_state(outgoing, peer, &mut urls).await {
+            Ok(()) => self.send_loop(outgoing, peer, urls).await,
             Err(end) => Err(end),
         };
         self.is_open.store(false, Ordering::Release);
-        end.err().unwrap_or(End::Down)
+        end.err().unwrap_or(LinkEnd::Disconnected)
     }
 
-    async fn tell_all(
+    async fn send_initial_state(
         &self,
         outgoing: &mut Outgoing<'_>,
         peer: &Peer,
         urls: &mut OwnUrls,
-    ) -> Result<(), End> {
+    ) -> Result<(), LinkEnd> {
         let mut packer = Packer::default();
-        packer.urls(&urls.borrow_and_update(), outgoing.takes_websocket_urls());
-        peer.visit_own(&mut |wanted| packer.wanted(wanted));
-        packer.whole();
+        packer.urls(&urls.borrow_and_update(), outgoing.supports_websocket_urls());
+        peer.visit_own(&mut |interest| packer.interest(interest));
+        packer.interest_complete();
         outgoing.send_all(&mut packer).await?;
         outgoing.fence();
         Ok(())
     }
 
-    async fn carry(&self, outgoing: &mut Outgoing<'_>, peer: &Peer, mut urls: OwnUrls) -> Result<(), End> {
-        let mut up = self.up.subscribe();
-        let mut beat = tokio::time::interval(BEAT);
+    async fn send_loop(
+        &self,
+        outgoing: &mut Outgoing<'_>,
+        peer: &Peer,
+        mut urls: OwnUrls,
+    ) -> Result<(), LinkEnd> {
+        let mut connected = self.connected.subscribe();
+        let mut keepalive = tokio::time::interval(KEEPALIVE_INTERVAL);
         let mut packer = Packer::default();
         loop {
             tokio::select! {
-                () = has_ended(&mut up) => return Err(End::Down),
+                () = disconnected(&mut connected) => return Err(LinkEnd::Disconnected),
                 // The fence's response shows whether the peer really needs a resync.
-                () = self.asked.notified() => outgoing.fence(),
-                answered = outgoing.answered(), if outgoing.has_fence() => answered?,
+                () = self.interest_requested.notified() => outgoing.fence(),
+                answered = outgoing.wait_for_ack(), if outgoing.has_fence() => answered?,
                 _ = urls.changed() => {
-                    packer.urls(&urls.borrow_and_update(), outgoing.takes_websocket_urls());
+                    packer.urls(&urls.borrow_and_update(), outgoing.supports_websocket_urls());
                     outgoing.send_all(&mut packer).await?;
                 }
-                _ = beat.tick() => {
+                _ = keepalive.tick() => {
                     if !outgoing.has_fence() {
                         outgoing.fence();
                     }
                 }
                 () = poll_fn(|cx| peer.poll_take(cx, &mut |message| packer.message(message))),
-                    if outgoing.has_room() =>
+                    if outgoing.has_capacity() =>
                 {
                     while !packer.is_full() && peer.take(&mut |message| packer.message(message)) {}
-                    if peer.is_lost() {
-                        return Err(End::Again("too many pending subscription changes"));
+                    if peer.needs_resync() {
+                        return Err(LinkEnd::Resync("too many pending subscription changes"));
                     }
                     outgoing.send_all(&mut packer).await?;
                     // The queue may never drain on a busy node, so yield to other tasks.
@@ -314,7 +321,7 @@ impl Link {
     }
 }
 
-async fn has_ended(up: &mut watch::Receiver<bool>) {
+async fn disconnected(connected: &mut watch::Receiver<bool>) {
     // The link owns the sender, so this cannot fail.
-    let _ = up.wait_for(|up| !up).await.is_err();
+    let _ = connected.wait_for(|connected| !connected).await.is_err();
 }

@@ -11,17 +11,17 @@ use mainstem_transport::{CallError, SendError, Service};
 use tokio::time::Instant;
 
 use crate::cluster::Shared;
-use crate::codec::{Malformed, Packer, Request, Status, takes_websocket_urls};
+use crate::codec::{Malformed, Packer, Request, Status, supports_websocket_urls};
 use crate::link::Link;
 
 /// The reason that a link ended.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum End {
+pub(crate) enum LinkEnd {
     /// The link must be reopened immediately, to resynchronize.
     #[error("resynchronizing: {0}")]
-    Again(&'static str),
+    Resync(&'static str),
     #[error("RPC stream closed")]
-    Down,
+    Disconnected,
     #[error("{0}")]
     Call(#[from] CallError),
     #[error("{0}")]
@@ -29,20 +29,20 @@ pub(crate) enum End {
     #[error("peer cannot decode this node's messages")]
     Refused,
     #[error("peer cannot reach this node")]
-    Unready,
+    PeerNotReady,
     #[error("malformed response from peer: {0}")]
-    Answer(#[from] Malformed),
+    BadResponse(#[from] Malformed),
 }
 
 /// Delay before retrying when the transport's queue is full, which the window normally prevents.
-const NO_ROOM: Duration = Duration::from_millis(2);
+const QUEUE_FULL_DELAY: Duration = Duration::from_millis(2);
 
-type Answered = Pin<Box<dyn Future<Output = Result<Bytes, CallError>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes, CallError>> + Send>>;
 
 /// A pending request that the peer answers once it has handled all earlier messages.
 struct Fence {
-    answered: Answered,
-    since: Instant,
+    response: ResponseFuture,
+    sent_at: Instant,
     /// Bytes sent between the previous fence and this one.
     bytes: usize,
 }
@@ -54,44 +54,44 @@ pub(crate) struct Outgoing<'a> {
     /// Messages sent since the link opened.
     count: u64,
     /// Bytes sent since the last fence.
-    unfenced: usize,
+    unfenced_bytes: usize,
     /// Bytes sent that no fence response has acknowledged.
-    unanswered: usize,
+    unacked_bytes: usize,
     fences: VecDeque<Fence>,
-    takes_websocket_urls: bool,
+    supports_websocket_urls: bool,
 }
 
 impl<'a> Outgoing<'a> {
     /// Opens the link with a request to the peer.
-    pub(crate) async fn open(link: &'a Link, shared: &'a Shared) -> Result<Self, End> {
+    pub(crate) async fn open(link: &'a Link, shared: &'a Shared) -> Result<Self, LinkEnd> {
         let request = Request::Open {
             name: shared.options.name.clone(),
-            asks: !link.inbound().is_open(),
+            needs_interest: !link.inbound().is_open(),
         };
-        let timeout = shared.options.answer_timeout;
-        let answer = shared
+        let timeout = shared.options.response_timeout;
+        let response = shared
             .transport
             .call(link.id(), Service::Live, request.encode(), timeout);
-        let answer = answer.await?;
-        check(&answer)?;
+        let response = response.await?;
+        check_status(&response)?;
         Ok(Self {
             link,
             shared,
             count: 0,
-            unfenced: 0,
-            unanswered: 0,
+            unfenced_bytes: 0,
+            unacked_bytes: 0,
             fences: VecDeque::new(),
-            takes_websocket_urls: takes_websocket_urls(&answer),
+            supports_websocket_urls: supports_websocket_urls(&response),
         })
     }
 
-    pub(crate) fn takes_websocket_urls(&self) -> bool {
-        self.takes_websocket_urls
+    pub(crate) fn supports_websocket_urls(&self) -> bool {
+        self.supports_websocket_urls
     }
 
     /// Whether the window allows more data to be sent.
-    pub(crate) fn has_room(&self) -> bool {
-        self.unanswered < self.shared.options.window_bytes
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.unacked_bytes < self.shared.options.window_bytes
     }
 
     pub(crate) fn has_fence(&self) -> bool {
@@ -99,16 +99,16 @@ impl<'a> Outgoing<'a> {
     }
 
     /// Sends all packed messages, waiting for window space as needed.
-    pub(crate) async fn send_all(&mut self, packer: &mut Packer) -> Result<(), End> {
+    pub(crate) async fn send_all(&mut self, packer: &mut Packer) -> Result<(), LinkEnd> {
         for message in packer.take() {
             self.send(message).await?;
         }
         Ok(())
     }
 
-    async fn send(&mut self, message: Bytes) -> Result<(), End> {
-        while !self.has_room() {
-            self.answered().await?;
+    async fn send(&mut self, message: Bytes) -> Result<(), LinkEnd> {
+        while !self.has_capacity() {
+            self.wait_for_ack().await?;
         }
         let bytes = message.len();
         loop {
@@ -117,15 +117,15 @@ impl<'a> Outgoing<'a> {
                 .transport
                 .send(self.link.id(), Service::Live, message.clone());
             match sent {
-                Err(SendError::Full) => tokio::time::sleep(NO_ROOM).await,
+                Err(SendError::Full) => tokio::time::sleep(QUEUE_FULL_DELAY).await,
                 sent => break sent?,
             }
         }
         self.count += 1;
-        self.unfenced += bytes;
-        self.unanswered += bytes;
-        self.link.set_unanswered(self.unanswered);
-        if self.unfenced >= self.shared.options.window_bytes / 4 {
+        self.unfenced_bytes += bytes;
+        self.unacked_bytes += bytes;
+        self.link.set_unacked_bytes(self.unacked_bytes);
+        if self.unfenced_bytes >= self.shared.options.window_bytes / 4 {
             self.fence();
         }
         Ok(())
@@ -134,49 +134,51 @@ impl<'a> Outgoing<'a> {
     /// Sends a fence that covers all messages sent so far.
     pub(crate) fn fence(&mut self) {
         let request = Request::Fence { count: self.count }.encode();
-        let timeout = self.shared.options.answer_timeout;
+        let timeout = self.shared.options.response_timeout;
         let (transport, to) = (Arc::clone(&self.shared.transport), self.link.id());
-        let mut answered = transport.call(to, Service::Live, request.clone(), timeout);
+        let mut call = transport.call(to, Service::Live, request.clone(), timeout);
         // Limit the retries, because a hung peer never drains the transport's queue.
         let deadline = Instant::now() + timeout;
-        let asking = async move {
+        let with_retries = async move {
             loop {
-                match answered.await {
+                match call.await {
                     // A single large message can fill the transport's queue.
-                    Err(CallError::Full) if Instant::now() < deadline => tokio::time::sleep(NO_ROOM).await,
-                    answer => return answer,
+                    Err(CallError::Full) if Instant::now() < deadline => {
+                        tokio::time::sleep(QUEUE_FULL_DELAY).await
+                    }
+                    response => return response,
                 }
-                answered = transport.call(to, Service::Live, request.clone(), timeout);
+                call = transport.call(to, Service::Live, request.clone(), timeout);
             }
         };
         self.fences.push_back(Fence {
-            answered: Box::pin(asking),
-            since: Instant::now(),
-            bytes: std::mem::take(&mut self.unfenced),
+            response: Box::pin(with_retries),
+            sent_at: Instant::now(),
+            bytes: std::mem::take(&mut self.unfenced_bytes),
         });
     }
 
     /// Waits for the response to the oldest fence, and releases its bytes from the window. Cancel-safe.
-    pub(crate) async fn answered(&mut self) -> Result<(), End> {
-        let answer = poll_fn(|cx| match self.fences.front_mut() {
-            Some(fence) => fence.answered.as_mut().poll(cx),
+    pub(crate) async fn wait_for_ack(&mut self) -> Result<(), LinkEnd> {
+        let response = poll_fn(|cx| match self.fences.front_mut() {
+            Some(fence) => fence.response.as_mut().poll(cx),
             None => std::task::Poll::Pending,
         });
-        check(&answer.await?)?;
+        check_status(&response.await?)?;
         if let Some(fence) = self.fences.pop_front() {
-            self.unanswered -= fence.bytes;
-            self.link.set_unanswered(self.unanswered);
-            self.link.set_rtt(fence.since.elapsed());
+            self.unacked_bytes -= fence.bytes;
+            self.link.set_unacked_bytes(self.unacked_bytes);
+            self.link.set_rtt(fence.sent_at.elapsed());
         }
         Ok(())
     }
 }
 
-fn check(answer: &[u8]) -> Result<(), End> {
-    match Status::decode(answer)? {
-        Status::Good => Ok(()),
-        Status::Again => Err(End::Again("peer did not receive all data sent")),
-        Status::Refused => Err(End::Refused),
-        Status::Unready => Err(End::Unready),
+fn check_status(response: &[u8]) -> Result<(), LinkEnd> {
+    match Status::decode(response)? {
+        Status::Accepted => Ok(()),
+        Status::Resync => Err(LinkEnd::Resync("peer did not receive all data sent")),
+        Status::Refused => Err(LinkEnd::Refused),
+        Status::NotReady => Err(LinkEnd::PeerNotReady),
     }
 }

@@ -16,13 +16,13 @@ pub struct PeerSnapshot {
     /// The outgoing link is open.
     pub is_up: bool,
     /// The times at which the link opened and the peer last responded on it, if ever.
-    pub since: Option<SystemTime>,
-    pub heard: Option<SystemTime>,
+    pub opened_at: Option<SystemTime>,
+    pub last_response_at: Option<SystemTime>,
     /// Traffic since the peer was added, with the number of filters and queue groups that it subscribes to, and the messages
     /// dropped because its queue was full.
     pub traffic: PeerTraffic,
     /// Bytes sent that the peer has not yet confirmed as handled.
-    pub unanswered_bytes: usize,
+    pub unacked_bytes: usize,
     /// Round-trip time of the last fence, including the handling of earlier messages. 0 if unknown.
     pub rtt_us: u64,
 }

@@ -34,11 +34,11 @@ fn add(all: &mut Vec<String>, more: Vec<String>) {
 #[derive(Default)]
 pub(crate) struct Urls {
     own: watch::Sender<Arc<ClientUrls>>,
-    told: Mutex<Told>,
+    notifier: Mutex<Notifier>,
 }
 
 #[derive(Default)]
-struct Told {
+struct Notifier {
     last: ClientUrls,
     callback: Option<Callback>,
 }
@@ -61,17 +61,17 @@ impl Urls {
     }
 
     pub(crate) fn set_callback(&self, callback: Callback) {
-        self.told.lock().callback = Some(callback);
+        self.notifier.lock().callback = Some(callback);
     }
 
     /// Runs the callback if the URLs have changed. `all` is evaluated under the lock, so that notifications are never out of
     /// order.
-    pub(crate) fn tell(&self, all: impl FnOnce() -> ClientUrls) {
-        let mut told = self.told.lock();
+    pub(crate) fn notify_if_changed(&self, all: impl FnOnce() -> ClientUrls) {
+        let mut notifier = self.notifier.lock();
         let all = all();
-        if told.last != all {
-            told.last.clone_from(&all);
-            if let Some(callback) = &told.callback {
+        if notifier.last != all {
+            notifier.last.clone_from(&all);
+            if let Some(callback) = &notifier.callback {
                 callback(all);
             }
         }

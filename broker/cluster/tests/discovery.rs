@@ -6,7 +6,7 @@ mod common;
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use common::{Member, linked, until};
+use common::{Member, wait_linked, wait_until};
 use mainstem_cluster::Discovery;
 use mainstem_transport::Hello;
 
@@ -24,26 +24,26 @@ fn start(id: u64, list: &[String]) -> Member {
     };
     member.transport.set_hello(own.clone());
     let discovery = Discovery::new(Arc::clone(&member.transport), list.to_vec(), own);
-    let mut seen = discovery.seen();
+    let mut seen = discovery.discovered();
     let (cluster, transport) = (Arc::clone(&member.cluster), Arc::clone(&member.transport));
     tokio::spawn(async move {
         while seen.changed().await.is_ok() {
-            let now = seen.borrow_and_update().clone();
-            cluster.set_peers(now.clone());
-            transport.set_peers(now);
+            let peers = seen.borrow_and_update().clone();
+            cluster.set_peers(peers.clone());
+            transport.set_peers(peers);
         }
     });
-    tokio::spawn(discovery.keep_looking());
+    tokio::spawn(discovery.track_peers());
     member
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_are_reached_where_they_answered_or_came_from() {
+async fn nodes_are_reached_at_their_probed_or_source_address() {
     let first = start(1, &[]);
     let list = [format!("localhost:{}", first.address.port())];
     let members = [first, start(2, &list), start(3, &list)];
-    until(|| members.iter().all(|member| member.cluster.snapshot().len() == 2)).await;
-    linked(&members).await;
+    wait_until(|| members.iter().all(|member| member.cluster.snapshot().len() == 2)).await;
+    wait_linked(&members).await;
     // Each node keeps the address through which it discovered the peer.
     assert_eq!(members[1].peer(1).address, list[0]);
     for id in [2, 3] {

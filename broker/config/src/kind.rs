@@ -105,17 +105,17 @@ impl Kind {
                 )
             }
             Self::Size { min, max } => {
-                let bytes = units::parse_size(text).map_err(|why| explain(&why, text, "size"))?;
+                let bytes = units::parse_size(text).map_err(|error| explain(&error, text, "size"))?;
                 bounded(bytes, *min, *max, text)
             }
             Self::Duration { min, max } => {
-                let ms = units::parse_duration_ms(text).map_err(|why| explain(&why, text, "duration"))?;
+                let ms = units::parse_duration_ms(text).map_err(|error| explain(&error, text, "duration"))?;
                 bounded(ms, *min, *max, text)
             }
             Self::ChoiceOrDuration { words, .. } if words.contains(&text) => Ok(Value::Text(text.to_owned())),
             Self::ChoiceOrDuration { min, max, .. } => {
                 let ms = units::parse_duration_ms(text)
-                    .map_err(|why| explain(&why, text, "choice or duration"))?;
+                    .map_err(|error| explain(&error, text, "choice or duration"))?;
                 bounded(ms, *min, *max, text)
             }
         }
@@ -228,8 +228,8 @@ fn durations(min: u64, max: u64) -> String {
     )
 }
 
-fn explain(why: &BadQuantity, text: &str, noun: &str) -> String {
-    match why {
+fn explain(error: &BadQuantity, text: &str, noun: &str) -> String {
+    match error {
         BadQuantity::NotANumber => format!("{text:?} is not a {noun}"),
         BadQuantity::NoUnit => format!("{text:?} has no unit"),
         BadQuantity::UnknownUnit(unit) => format!("{text:?} has the unknown unit {unit:?}"),
@@ -278,7 +278,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn quoted_texts_read_back(text in any::<String>()) {
+        fn quoted_strings_round_trip(text in any::<String>()) {
             let node = yaml::parse("t", &format!("key: {}\n", quote(&text))).unwrap();
             let Body::Map(pairs) = node.body else { panic!("a mapping was written") };
             prop_assert!(!pairs[0].1.is_null());

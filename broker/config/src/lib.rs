@@ -160,7 +160,7 @@ impl Sources {
                 Ok(node) => read(node, &mut variables, &mut options, &mut report),
                 Err(problem) => return Err(LoadError::new(problem.to_string())),
             }
-            report.explain(&text);
+            report.add_lookalike_hints(&text);
         }
         keep_enabled_ports(&mut options, &mut report);
         self.read_environment(&mut variables, &mut options, &mut report);
@@ -183,7 +183,7 @@ impl Sources {
         }
         if report.is_clean() {
             close_ports(&mut options, &report);
-            settle(&mut options);
+            normalize(&mut options);
             check::yield_default_ports(&mut options);
             for (key, warning) in topic_filters::translate(&mut options.auth) {
                 options
@@ -344,11 +344,11 @@ fn set(
         }
     });
     read(node, variables, options, report);
-    let taken = [
+    let unset = [
         ("token", had_token && options.auth.token.is_none()),
         ("users file", had_users && options.auth.users_file.is_none()),
     ];
-    for (what, _) in taken.iter().filter(|(_, is_taken)| *is_taken) {
+    for (what, _) in unset.iter().filter(|(_, is_unset)| *is_unset) {
         let warning = format!("{origin} unsets the {what} that was configured earlier");
         options.warnings.push(warning);
     }
@@ -422,7 +422,7 @@ fn close_ports(options: &mut Options, report: &Report) {
 }
 
 /// Normalizes settings that depend on each other, and warns about risky combinations.
-fn settle(options: &mut Options) {
+fn normalize(options: &mut Options) {
     let kafka = &options.kafka;
     if kafka.tls.is_some()
         && kafka

@@ -89,9 +89,9 @@ pub fn man_page(entries: &[Entry]) -> String {
         }
         let flag = leaf.flag.map(|flag| format!("--{flag}"));
         let variable = (!leaf.in_records).then(|| env_name(&leaf.path));
-        let others: Vec<String> = flag.into_iter().chain(variable).collect();
-        if !others.is_empty() {
-            let _ = write!(text, " Also {}.", others.join(", "));
+        let overrides: Vec<String> = flag.into_iter().chain(variable).collect();
+        if !overrides.is_empty() {
+            let _ = write!(text, " Also {}.", overrides.join(", "));
         }
         page.control("TP", []);
         page.text([bold(leaf.path)]);
@@ -172,7 +172,7 @@ impl Printer {
         self.depth += levels;
         for entry in entries {
             // An absent section is only worth printing together with its documentation.
-            if self.with_docs || is_there(entry) {
+            if self.with_docs || is_present(entry) {
                 self.entry(entry);
             }
         }
@@ -235,7 +235,7 @@ impl Printer {
     }
 }
 
-fn is_there(entry: &Entry) -> bool {
+fn is_present(entry: &Entry) -> bool {
     match &entry.content {
         Content::Leaf { .. } => true,
         Content::Section { present, .. } => *present,

@@ -54,12 +54,12 @@ impl Report {
     }
 
     /// Records where a value was set; the last source wins.
-    pub fn given(&mut self, key: &str, origin: &Origin) {
+    pub fn record_origin(&mut self, key: &str, origin: &Origin) {
         self.origins.insert(key.to_owned(), origin.clone());
     }
 
     /// Records where a section was declared. The first source wins, since later ones only add to it.
-    pub fn section_given(&mut self, key: &str, origin: &Origin) {
+    pub fn record_section_origin(&mut self, key: &str, origin: &Origin) {
         self.origins
             .entry(key.to_owned())
             .or_insert_with(|| origin.clone());
@@ -103,7 +103,7 @@ impl Report {
     }
 
     /// Appends a hint to each problem whose source line contains invisible or confusable characters.
-    pub fn explain(&mut self, file: &str) {
+    pub fn add_lookalike_hints(&mut self, file: &str) {
         for problem in &mut self.problems {
             if let Origin::File { line, .. } = problem.origin
                 // Skip problems that already name the character.

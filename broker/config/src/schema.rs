@@ -28,7 +28,7 @@ pub struct Leaf<T> {
     /// Describes the behavior when the key is unset; `None`: the key always has a value.
     pub unset: Option<&'static str>,
     /// Whether the key restricts access, so that an empty value is an error.
-    pub guards: bool,
+    pub restricts_access: bool,
     pub field: Field<T>,
 }
 
@@ -41,7 +41,7 @@ pub struct Field<T> {
 /// A key with nested keys.
 pub trait Tree<T>: Sync {
     fn read(&self, node: &Node, path: &str, into: &mut T, report: &mut Report);
-    fn entry(&self, of: &T, default: &T) -> Content;
+    fn entry(&self, current: &T, default: &T) -> Content;
 }
 
 /// A YAML mapping, stored as a `U` inside a `T`.
@@ -54,14 +54,14 @@ pub struct Section<T, U: 'static> {
 }
 
 /// The name of a record's invalid key, and the error text.
-pub type WrongKey = (&'static str, String);
+pub type KeyError = (&'static str, String);
 
 /// A YAML list of mappings, each stored as a `U`.
 pub struct Records<T, U: 'static> {
     pub keys: &'static [Key<U>],
     pub get: fn(&T) -> Vec<U>,
     /// Validates and appends one record.
-    pub push: fn(&mut T, U) -> Result<(), WrongKey>,
+    pub push: fn(&mut T, U) -> Result<(), KeyError>,
     pub fresh: fn() -> U,
 }
 
@@ -99,7 +99,7 @@ impl<T> Key<T> {
             shape: Shape::Leaf(Leaf {
                 kind,
                 unset: None,
-                guards: false,
+                restricts_access: false,
                 field,
             }),
         }
@@ -120,7 +120,7 @@ impl<T> Key<T> {
             shape: Shape::Leaf(Leaf {
                 kind,
                 unset: Some(unset),
-                guards: false,
+                restricts_access: false,
                 field,
             }),
         }
@@ -137,9 +137,9 @@ impl<T> Key<T> {
     }
 
     /// Makes an empty value an error, so that an unset template variable cannot lift the restriction that the key imposes.
-    pub const fn guards(mut self) -> Self {
+    pub const fn restricts_access(mut self) -> Self {
         if let Shape::Leaf(leaf) = &mut self.shape {
-            leaf.guards = true;
+            leaf.restricts_access = true;
         }
         self
     }
@@ -152,13 +152,13 @@ impl<T> Key<T> {
 }
 
 /// Returns every key with its value in `current` and in `default`.
-pub fn entries<T>(keys: &'static [Key<T>], of: &T, default: &T) -> Vec<Entry> {
+pub fn entries<T>(keys: &'static [Key<T>], current: &T, default: &T) -> Vec<Entry> {
     let content = |shape: &'static Shape<T>| match shape {
-        Shape::Tree(tree) => tree.entry(of, default),
+        Shape::Tree(tree) => tree.entry(current, default),
         Shape::Leaf(leaf) => Content::Leaf {
             kind: &leaf.kind,
             unset: leaf.unset,
-            value: (leaf.field.get)(of),
+            value: (leaf.field.get)(current),
             default: (leaf.field.get)(default),
         },
     };
@@ -180,7 +180,7 @@ pub fn read_section<T>(keys: &'static [Key<T>], node: &Node, path: &str, into: &
         let names: Vec<&str> = keys.iter().map(|key| key.name).collect();
         let text = format!(
             "{} is not a section; allowed: a mapping with the keys {}",
-            found(node),
+            describe_node(node),
             names.join(", ")
         );
         return report.problem(&node.origin, path, text);
@@ -202,14 +202,14 @@ pub fn read_section<T>(keys: &'static [Key<T>], node: &Node, path: &str, into: &
                 shape: Shape::Tree(tree),
                 ..
             }) => {
-                report.section_given(&path, &child.origin);
+                report.record_section_origin(&path, &child.origin);
                 tree.read(child, &path, into, report);
             }
             Some(Key {
                 shape: Shape::Leaf(leaf),
                 ..
             }) => {
-                report.given(&path, &child.origin);
+                report.record_origin(&path, &child.origin);
                 read_leaf(leaf, child, &path, into, report);
             }
         }
@@ -220,8 +220,8 @@ impl<T, U> Tree<T> for Section<T, U> {
     fn read(&self, node: &Node, path: &str, into: &mut T, report: &mut Report) {
         // A `tls:` whose keys are all commented out must not mean plaintext. Only a listener can opt out with `null`.
         let is_blank = matches!(&node.body, Body::Scalar { text, .. } if text.is_empty());
-        let asks_for_tls = path.ends_with(".tls") && (is_blank || path.starts_with("bridges["));
-        if node.is_null() && !asks_for_tls {
+        let requires_tls = path.ends_with(".tls") && (is_blank || path.starts_with("bridges["));
+        if node.is_null() && !requires_tls {
             return;
         }
         let mut section = (self.get)(into).unwrap_or_else(self.fresh);
@@ -229,9 +229,9 @@ impl<T, U> Tree<T> for Section<T, U> {
         (self.put)(into, section);
     }
 
-    fn entry(&self, of: &T, default: &T) -> Content {
+    fn entry(&self, current: &T, default: &T) -> Content {
         let fresh = (self.get)(default).unwrap_or_else(self.fresh);
-        let section = (self.get)(of);
+        let section = (self.get)(current);
         let entries = entries(self.keys, section.as_ref().unwrap_or(&fresh), &fresh);
         Content::Section {
             present: section.is_some(),
@@ -246,12 +246,15 @@ impl<T, U> Tree<T> for Records<T, U> {
             return;
         }
         let Body::List(items) = &node.body else {
-            let text = format!("{} is not a list; allowed: a list of mappings", found(node));
+            let text = format!(
+                "{} is not a list; allowed: a list of mappings",
+                describe_node(node)
+            );
             return report.problem(&node.origin, path, text);
         };
         for (index, item) in items.iter().enumerate() {
             let path = format!("{path}[{index}]");
-            report.given(&path, &item.origin);
+            report.record_origin(&path, &item.origin);
             let problems = report.problem_count();
             let mut record = (self.fresh)();
             read_section(self.keys, item, &path, &mut record, report);
@@ -265,9 +268,9 @@ impl<T, U> Tree<T> for Records<T, U> {
         }
     }
 
-    fn entry(&self, of: &T, _: &T) -> Content {
+    fn entry(&self, current: &T, _: &T) -> Content {
         let fresh = (self.fresh)();
-        let records = (self.get)(of)
+        let records = (self.get)(current)
             .iter()
             .map(|record| entries(self.keys, record, &fresh))
             .collect();
@@ -284,25 +287,30 @@ fn read_leaf<T>(leaf: &Leaf<T>, node: &Node, path: &str, into: &mut T, report: &
             report.set_off(path, value == Value::Off);
             (leaf.field.set)(into, value);
         }
-        Err((node, wrong)) => {
+        Err((node, error)) => {
             let mut allowed = leaf.kind.allowed();
             if leaf.unset.is_some() && !matches!(leaf.kind, Kind::Port) {
                 allowed = format!("{allowed}, or {}", leaf.kind.unset_word());
             }
-            report.problem(&node.origin, path, format!("{wrong}; allowed: {allowed}"));
+            report.problem(&node.origin, path, format!("{error}; allowed: {allowed}"));
         }
     }
 }
 
 fn read_value<'n, T>(leaf: &Leaf<T>, node: &'n Node) -> Result<Value, (&'n Node, String)> {
-    if let Some(wrong) = node.lookalike() {
-        return Err((node, wrong));
+    if let Some(error) = node.lookalike() {
+        return Err((node, error));
     }
-    let wrong_type = |node: &'n Node| (node, format!("{} is not a {}", found(node), leaf.kind.noun()));
+    let wrong_type = |node: &'n Node| {
+        (
+            node,
+            format!("{} is not a {}", describe_node(node), leaf.kind.noun()),
+        )
+    };
     match (&node.body, &leaf.kind) {
         // An empty string is what a template produces for an unset variable.
         (Body::Scalar { text, .. }, kind)
-            if text.is_empty() && (leaf.guards || matches!(kind, Kind::Secret)) =>
+            if text.is_empty() && (leaf.restricts_access || matches!(kind, Kind::Secret)) =>
         {
             Err((node, EMPTY.to_owned()))
         }
@@ -316,14 +324,14 @@ fn read_value<'n, T>(leaf: &Leaf<T>, node: &'n Node) -> Result<Value, (&'n Node,
         }
         // A file must use YAML list syntax; comma-separated lists are for flags and variables.
         (Body::Scalar { .. }, Kind::Texts(_)) if node.is_in_file() => Err(wrong_type(node)),
-        (Body::Scalar { text, .. }, kind) => kind.read(text).map_err(|wrong| (node, wrong)),
+        (Body::Scalar { text, .. }, kind) => kind.read(text).map_err(|error| (node, error)),
         (Body::List(items), Kind::Texts(rule)) => {
             let read = |item: &'n Node| match &item.body {
                 Body::Scalar { text, .. } => match item.lookalike() {
-                    None => rule.read(text).map_err(|wrong| (item, wrong)),
-                    Some(wrong) => Err((item, wrong)),
+                    None => rule.read(text).map_err(|error| (item, error)),
+                    Some(error) => Err((item, error)),
                 },
-                _ => Err((item, format!("{} is not {}", found(item), rule.allowed))),
+                _ => Err((item, format!("{} is not {}", describe_node(item), rule.allowed))),
             };
             items.iter().map(read).collect::<Result<_, _>>().map(Value::Texts)
         }
@@ -342,7 +350,7 @@ fn unknown_key<T>(keys: &[Key<T>], name: &str, report: &Report) -> String {
     }
 }
 
-fn found(node: &Node) -> String {
+fn describe_node(node: &Node) -> String {
     match &node.body {
         Body::Scalar { text, .. } => format!("{:?}", mainstem_text::url::redact(text)),
         Body::List(_) => "a list".to_owned(),

@@ -71,7 +71,7 @@ fn filters_in(rules: &[String]) -> Vec<(String, Vec<String>)> {
         .iter()
         .filter_map(|rule| Some((rule.clone(), intended_rules(rule)?)));
     found
-        .filter(|(_, meant)| meant.is_empty() || !meant.iter().all(|rule| rules.contains(rule)))
+        .filter(|(_, intended)| intended.is_empty() || !intended.iter().all(|rule| rules.contains(rule)))
         .collect()
 }
 
@@ -83,12 +83,12 @@ fn intended_rules(rule: &str) -> Option<Vec<String>> {
     // The space introduces a queue group, or is part of a topic.
     let in_group = intended_subjects(subject)
         .map(|all| all.iter().map(|one| format!("{one} {queue}")).collect::<Vec<_>>());
-    let whole = (rule.contains('/') && !subject.contains('.'))
+    let as_topic = (rule.contains('/') && !subject.contains('.'))
         .then(|| subjects_of_filter(rule))
         .flatten();
     in_group
         .into_iter()
-        .chain(whole)
+        .chain(as_topic)
         .reduce(|first, second| [first, second].concat())
 }
 
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_are_told_from_subjects() {
+    fn filters_are_distinguished_from_subjects() {
         for (rule, expected) in [
             ("secret/#", "secret,secret.>"),
             ("secret/>", "secret,secret.>"),

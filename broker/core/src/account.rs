@@ -34,7 +34,7 @@ pub struct Account {
     connections: AtomicU32,
     subscriptions: AtomicU32,
     /// Number of taps ever added, which provides their IDs.
-    taps: AtomicU64,
+    next_tap_id: AtomicU64,
     /// Notified of interest changes.
     peers: Arc<Peers>,
 }
@@ -83,9 +83,9 @@ impl Account {
         if !subject::is_insertable(filter) {
             return None;
         }
-        let number = self.taps.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_tap_id.fetch_add(1, Ordering::Relaxed);
         if self.interest.add_tap(filter, TapInterest { number, tap }) {
-            self.peers.tell(self.id, filter, None);
+            self.peers.notify_interest(self.id, filter, None);
         }
         Some(TapId {
             filter: Box::from(filter),
@@ -96,25 +96,26 @@ impl Account {
     /// Removes a tap. A run that is already in flight may still reach it.
     pub fn remove_tap(&self, id: &TapId) {
         if self.interest.remove_tap(&id.filter, id.number) {
-            self.peers.tell(self.id, &id.filter, None);
+            self.peers.notify_interest(self.id, &id.filter, None);
         }
     }
 
     /// Delivers a run to the matching taps only, on behalf of a node that has no such taps. [Shared](Tap::is_shared) taps
     /// already got it there, and are skipped. Returns whether any tap will respond.
-    pub fn give_to_taps(&self, source: Source, run: &Run<'_>) -> bool {
-        let mut taps = Vec::new();
-        self.interest
-            .visit(run.subject, |interest| tap::add_once(&mut taps, &interest.taps));
-        taps.retain(|tap| !tap.is_shared());
-        tap::give(&taps, source, run);
-        taps.iter().any(|tap| tap.responds(run))
+    pub fn deliver_to_taps(&self, source: Source, run: &Run<'_>) -> bool {
+        let mut next_tap_id = Vec::new();
+        self.interest.visit(run.subject, |interest| {
+            tap::add_once(&mut next_tap_id, &interest.taps)
+        });
+        next_tap_id.retain(|tap| !tap.is_shared());
+        tap::deliver(&next_tap_id, source, run);
+        next_tap_id.iter().any(|tap| tap.responds(run))
     }
 
     /// Records that a worker gained its first plain subscription to `filter`, or lost its last.
     pub(crate) fn set_plain(&self, filter: &[u8], worker: usize, wanted: bool) {
         if self.interest.set_plain(filter, worker, wanted) {
-            self.peers.tell(self.id, filter, None);
+            self.peers.notify_interest(self.id, filter, None);
         }
     }
 
@@ -133,7 +134,7 @@ impl Account {
 
     /// Notifies peers that a worker's member count in a queue group has changed.
     pub(crate) fn members_changed(&self, filter: &[u8], name: &[u8], members: &Arc<Members>) {
-        self.peers.tell(self.id, filter, Some((name, members)));
+        self.peers.notify_interest(self.id, filter, Some((name, members)));
     }
 
     /// Whether the subject has a subscriber on any worker of any node.
@@ -218,8 +219,8 @@ impl Accounts {
 
     /// Like [`all`](Self::all), but serialized with account creation: any account that is not returned is created after the
     /// caller's earlier writes are visible.
-    pub(crate) fn all_settled(&self) -> Arc<Vec<Arc<Account>>> {
-        let _turn = self.names.lock();
+    pub(crate) fn all_synchronized(&self) -> Arc<Vec<Arc<Account>>> {
+        let _guard = self.names.lock();
         self.all()
     }
 
@@ -239,15 +240,15 @@ impl Accounts {
             }),
             connections: AtomicU32::new(0),
             subscriptions: AtomicU32::new(0),
-            taps: AtomicU64::new(0),
+            next_tap_id: AtomicU64::new(0),
             topics: Counters::default(),
             exchanges: Counters::default(),
             redeliveries: Counters::default(),
             peers: Arc::clone(&self.peers),
         });
-        let mut longer = Vec::clone(&list);
-        longer.push(Arc::clone(&account));
-        self.list.store(Arc::new(longer));
+        let mut extended = Vec::clone(&list);
+        extended.push(Arc::clone(&account));
+        self.list.store(Arc::new(extended));
         names.insert(name.to_owned(), account.id);
         account
     }
@@ -275,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_keep_their_ids_and_limits_hold() {
+    fn account_ids_are_stable_and_limits_apply() {
         let accounts = Accounts::default();
         let a = accounts.get_or_create("A");
         assert_eq!(accounts.get_or_create("A").id, a.id);

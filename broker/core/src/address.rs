@@ -8,7 +8,7 @@
 use crate::subject::{self, SEPARATOR};
 
 /// A protocol's level separator, and the bytes to escape in each direction.
-struct Alphabet {
+struct NameSyntax {
     separator: u8,
     /// Legal in a level, but escaped in a subject token.
     not_in_tokens: &'static [u8],
@@ -16,23 +16,23 @@ struct Alphabet {
     not_in_levels: &'static [u8],
 }
 
-const TOPICS: Alphabet = Alphabet {
+const TOPICS: NameSyntax = NameSyntax {
     separator: b'/',
     not_in_tokens: b" .\t\n\x0c\r",
     not_in_levels: b"/+#",
 };
-const DOTTED: Alphabet = Alphabet {
+const DOTTED: NameSyntax = NameSyntax {
     separator: SEPARATOR,
     not_in_tokens: b" \t\n\x0c\r",
     not_in_levels: b"",
 };
 /// For flat names, in which the special characters of topics need no escaping.
-const NAMES: Alphabet = Alphabet {
+const NAMES: NameSyntax = NameSyntax {
     not_in_levels: b"",
     ..TOPICS
 };
 /// Levels that are not valid literal tokens, with the hex digits that encode them.
-const WHOLE: [(&[u8], &[u8]); 3] = [(b"", b"00"), (b"*", b"2A"), (b">", b"3E")];
+const RESERVED_LEVELS: [(&[u8], &[u8]); 3] = [(b"", b"00"), (b"*", b"2A"), (b">", b"3E")];
 
 /// Appends the subject for a topic.
 pub fn to_subject(topic: &[u8], out: &mut Vec<u8>) {
@@ -81,7 +81,7 @@ pub fn to_stream_name(name: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-impl Alphabet {
+impl NameSyntax {
     fn to_subject(&self, name: &[u8], out: &mut Vec<u8>) {
         for (index, level) in name.split(|&byte| byte == self.separator).enumerate() {
             if index > 0 {
@@ -104,27 +104,31 @@ impl Alphabet {
     }
 }
 
-fn level_to_token(level: &[u8], out: &mut Vec<u8>, alphabet: &Alphabet) {
-    if let Some((_, digits)) = WHOLE.iter().find(|(whole, _)| *whole == level) {
+fn level_to_token(level: &[u8], out: &mut Vec<u8>, syntax: &NameSyntax) {
+    if let Some((_, digits)) = RESERVED_LEVELS.iter().find(|(reserved, _)| *reserved == level) {
         out.push(b'%');
         return out.extend_from_slice(digits);
     }
-    if let Some(escape) = Escape::at(level).filter(|escape| escape.len == level.len() && escape.is_whole()) {
-        return escape.deeper(level, out);
+    if let Some(escape) =
+        Escape::at(level).filter(|escape| escape.len == level.len() && escape.is_reserved_level())
+    {
+        return escape.push_escaped(level, out);
     }
-    translate(level, out, alphabet.not_in_tokens, alphabet.not_in_levels);
+    translate(level, out, syntax.not_in_tokens, syntax.not_in_levels);
 }
 
-fn token_to_level(token: &[u8], out: &mut Vec<u8>, alphabet: &Alphabet) {
+fn token_to_level(token: &[u8], out: &mut Vec<u8>, syntax: &NameSyntax) {
     if let Some(escape) = Escape::at(token).filter(|escape| escape.len == token.len()) {
-        let whole = WHOLE.iter().find(|(_, digits)| *digits == escape.digits);
-        match whole {
+        let reserved = RESERVED_LEVELS
+            .iter()
+            .find(|(_, digits)| *digits == escape.digits);
+        match reserved {
             Some((level, _)) if escape.depth == 0 => return out.extend_from_slice(level),
-            Some(_) => return escape.shallower(token, out),
+            Some(_) => return escape.push_unescaped(token, out),
             None => {}
         }
     }
-    translate(token, out, alphabet.not_in_levels, alphabet.not_in_tokens);
+    translate(token, out, syntax.not_in_levels, syntax.not_in_tokens);
 }
 
 /// Copies `from`, escaping the bytes in `forbidden` and unescaping those in `foreign`, which were illegal in the source syntax.
@@ -134,13 +138,13 @@ fn translate(from: &[u8], out: &mut Vec<u8>, forbidden: &[u8], foreign: &[u8]) {
         let mut used = 1;
         match Escape::at(rest) {
             Some(escape) if forbidden.contains(&escape.byte) => {
-                escape.deeper(rest, out);
+                escape.push_escaped(rest, out);
                 used = escape.len;
             }
             Some(escape) if foreign.contains(&escape.byte) => {
                 match escape.depth {
                     0 => out.push(escape.byte),
-                    _ => escape.shallower(rest, out),
+                    _ => escape.push_unescaped(rest, out),
                 }
                 used = escape.len;
             }
@@ -184,16 +188,16 @@ impl<'a> Escape<'a> {
     }
 
     /// Whether the digits are one of the encodings in [`RESERVED_LEVELS`].
-    fn is_whole(&self) -> bool {
-        WHOLE.iter().any(|(_, digits)| *digits == self.digits)
+    fn is_reserved_level(&self) -> bool {
+        RESERVED_LEVELS.iter().any(|(_, digits)| *digits == self.digits)
     }
 
-    fn deeper(&self, text: &[u8], out: &mut Vec<u8>) {
+    fn push_escaped(&self, text: &[u8], out: &mut Vec<u8>) {
         out.extend_from_slice(b"%25");
         out.extend_from_slice(&text[1..self.len]);
     }
 
-    fn shallower(&self, text: &[u8], out: &mut Vec<u8>) {
+    fn push_unescaped(&self, text: &[u8], out: &mut Vec<u8>) {
         out.push(b'%');
         out.extend_from_slice(&text[3..self.len]);
     }
@@ -232,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_both_have_stays_as_it_is() {
+    fn topics_and_subjects_round_trip() {
         for (topic, subject) in [
             ("a/b", "a.b"),
             ("$SYS/x", "$SYS.x"),
@@ -270,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn names_may_have_what_levels_may_not() {
+    fn flat_names_keep_slashes() {
         let token = |name: &str| {
             let mut token = Vec::new();
             name_to_token(name.as_bytes(), &mut token);
@@ -282,14 +286,14 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_named_by_any_text() {
+    fn stream_names_escape_reserved_bytes() {
         let mut name = Vec::new();
         to_stream_name("a.b/c d%2Eü".as_bytes(), &mut name);
         assert_eq!(String::from_utf8_lossy(&name), "a%2Eb%2Fc%20d%252Eü");
     }
 
     #[test]
-    fn what_is_no_text_has_no_topic() {
+    fn non_text_subjects_have_no_topic() {
         assert_eq!(topic_of(b"a.\xff"), None);
         assert_eq!(topic_of(b"a.\0"), None);
     }

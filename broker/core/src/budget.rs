@@ -17,7 +17,7 @@ const FREE_BYTES: usize = 64 << 10;
 const MEDIUM_BYTES: usize = 2 << 20;
 /// Time for which a request may stay incomplete while the budget is exhausted.
 const TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 pub struct Budget {
     limit: usize,
@@ -32,7 +32,7 @@ pub struct Exhausted;
 
 /// Why [`Charge::try_set`] failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoRoom {
+pub enum ChargeError {
     /// A retry may succeed.
     #[error("request memory is exhausted (limits.request_budget)")]
     Exhausted,
@@ -98,13 +98,13 @@ impl Charge {
     ///
     /// # Errors
     /// The charge keeps its previous size.
-    pub fn try_set(&mut self, bytes: usize) -> Result<(), NoRoom> {
+    pub fn try_set(&mut self, bytes: usize) -> Result<(), ChargeError> {
         let before = self.bytes + FREE_BYTES;
         self.set(bytes);
         let error = if self.bytes > self.ceiling() {
-            NoRoom::TooLarge
+            ChargeError::TooLarge
         } else if self.bytes > 0 && self.others() + self.bytes > self.ceiling() {
-            NoRoom::Exhausted
+            ChargeError::Exhausted
         } else {
             return Ok(());
         };
@@ -165,7 +165,7 @@ impl Charge {
         let (ready, wake) = match has_room || self.is_overdraft {
             true if now < deadline => (Poll::Ready(Ok(())), deadline),
             true => (Poll::Ready(Ok(())), now + TIMEOUT / 4),
-            false => (Poll::Pending, now + RETRY),
+            false => (Poll::Pending, now + RETRY_DELAY),
         };
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(wake)));
         timer.as_mut().reset(wake);
@@ -205,10 +205,10 @@ mod tests {
     fn an_allocation_must_fit_beside_the_other_charges() {
         let budget = Budget::new(16 << 20);
         let [mut a, mut b] = std::array::from_fn(|_| budget.charge());
-        assert_eq!(a.try_set(13 << 20), Err(NoRoom::TooLarge));
+        assert_eq!(a.try_set(13 << 20), Err(ChargeError::TooLarge));
         assert_eq!(a.try_set(11 << 20), Ok(()));
         assert_eq!(b.try_set(2 << 20), Ok(()));
-        assert_eq!(b.try_set(3 << 20), Err(NoRoom::Exhausted));
+        assert_eq!(b.try_set(3 << 20), Err(ChargeError::Exhausted));
         assert_eq!(budget.used.load(Relaxed), (13 << 20) - 2 * FREE_BYTES);
         drop(a);
         assert_eq!(b.try_set(3 << 20), Ok(()));

@@ -56,7 +56,7 @@ pub struct AuthConfig {
     /// A file of further users, one per line, for large numbers of them.
     pub users_file: Option<PathBuf>,
     /// The users loaded from `users_file`. Names are unique across both lists.
-    pub listed: Vec<Arc<UserConfig>>,
+    pub file_users: Vec<Arc<UserConfig>>,
     /// Roles that the users in `users_file` can refer to.
     pub roles: Vec<RoleConfig>,
     /// A token shared by all clients, in plain text or hashed like a password.
@@ -64,7 +64,7 @@ pub struct AuthConfig {
     /// Name (or nkey) of the user that a connection without credentials becomes.
     pub no_auth_user: Option<String>,
     /// Advertises that credentials are required even with a `no_auth_user`, because some clients send theirs only then.
-    pub asks_everyone: bool,
+    pub always_requests_auth: bool,
     /// Name of the system account. Default [`SYSTEM_ACCOUNT`].
     pub system_account: Option<String>,
 }

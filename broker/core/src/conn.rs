@@ -26,7 +26,7 @@ pub trait Encoder: Sync {
     /// Returns the bytes that follow a body.
     fn tail(&self) -> &'static [u8];
     /// Whether the protocol can carry a subject of this length. Called only for lengths above [`LONG_SUBJECT_BYTES`].
-    fn takes_subject(&self, _bytes: usize) -> bool {
+    fn supports_subject_len(&self, _bytes: usize) -> bool {
         true
     }
 }
@@ -39,21 +39,21 @@ pub trait ConnIo {
     /// Writes as much of `out` as the socket accepts now.
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool);
     /// Disconnects the client. The core has already stopped delivering to it.
-    fn cut(&self, reason: Cut);
+    fn disconnect(&self, reason: DisconnectReason);
     /// Reports that the subscription with the client's ID `id` has ended.
     fn unsubscribed(&self, _id: &[u8]) {}
     /// Reports that a request from this connection had no subscribers.
     fn no_responders(&self, subject: &[u8], reply: &[u8]);
     /// Selects the messages of a run that subscription `id` receives. Called only if [selection](Conn::set_selects) is enabled.
     /// `own` is true if this connection published the run. The frontend may write its own frames to `out`.
-    fn pick(&self, _run: &Run<'_>, _id: &[u8], _own: bool, _out: &mut Vec<u8>) -> Picked {
-        Picked::All
+    fn select(&self, _run: &Run<'_>, _id: &[u8], _own: bool, _out: &mut Vec<u8>) -> RunSelection {
+        RunSelection::All
     }
 }
 
 /// The messages of a run that a connection accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Picked {
+pub enum RunSelection {
     /// The whole run, to be written by the encoder.
     All,
     /// This many messages, whose frames the frontend has written itself.
@@ -62,7 +62,7 @@ pub enum Picked {
 
 /// The reason why the core disconnects a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cut {
+pub enum DisconnectReason {
     /// Slow consumer: its pending output exceeds the limit.
     PendingBytes { pending_bytes: usize },
 }
@@ -100,7 +100,7 @@ pub(crate) enum Stall {
 }
 
 /// Maximum time for which a slow recipient stalls a publisher.
-pub(crate) const STALL: Duration = Duration::from_millis(10);
+pub(crate) const MAX_STALL: Duration = Duration::from_millis(10);
 
 /// A client connection, owned entirely by one worker.
 pub struct Conn {
@@ -113,18 +113,18 @@ pub struct Conn {
     /// The connection receives its own publishes.
     echo: Cell<bool>,
     /// [`ConnIo::select`] is called for each run.
-    picks: Cell<bool>,
+    selects: Cell<bool>,
     closed: Cell<bool>,
     /// The connection is queued for the flush at the end of the batch.
     pub(crate) dirty: Cell<bool>,
     pub(crate) traffic: Cell<Traffic>,
     user: RefCell<Option<Arc<UserConfig>>>,
-    rights: RefCell<Option<Box<Rights>>>,
+    restrictions: RefCell<Option<Box<Restrictions>>>,
     pub(crate) stall: RefCell<Option<Stall>>,
 }
 
 /// A restricted connection's permissions, and its temporary permissions to respond.
-struct Rights {
+struct Restrictions {
     principal: Principal,
     permissions: Arc<Permissions>,
     /// For `allow_responses`: the reply subject of each request received, with its response count and arrival time.
@@ -146,12 +146,12 @@ impl Conn {
             out: RefCell::default(),
             subscriptions: RefCell::default(),
             echo: Cell::new(true),
-            picks: Cell::new(false),
+            selects: Cell::new(false),
             closed: Cell::new(false),
             dirty: Cell::new(false),
             traffic: Cell::default(),
             user: RefCell::default(),
-            rights: RefCell::default(),
+            restrictions: RefCell::default(),
             stall: RefCell::default(),
         })
     }
@@ -187,13 +187,13 @@ impl Conn {
     }
 
     #[inline]
-    pub(crate) fn picks(&self) -> bool {
-        self.picks.get()
+    pub(crate) fn selects(&self) -> bool {
+        self.selects.get()
     }
 
     /// Sets whether [`ConnIo::select`] is called before each delivery.
-    pub fn set_picks(&self, picks: bool) {
-        self.picks.set(picks);
+    pub fn set_selects(&self, selects: bool) {
+        self.selects.set(selects);
     }
 
     #[inline]
@@ -231,13 +231,13 @@ impl Conn {
     pub(crate) fn set_principal(&self, principal: &Principal) {
         self.account.set(principal.account().id);
         self.user.replace(principal.user_config().cloned());
-        let mut rights = self.rights.borrow_mut();
+        let mut restrictions = self.restrictions.borrow_mut();
         // A reload does not cancel the responses that a service still owes.
-        let before = rights
+        let before = restrictions
             .take()
             .filter(|before| before.principal.user() == principal.user());
-        *rights = principal.permissions.clone().map(|permissions| {
-            Box::new(Rights {
+        *restrictions = principal.permissions.clone().map(|permissions| {
+            Box::new(Restrictions {
                 principal: principal.clone(),
                 permissions,
                 replies: before.map(|before| before.replies).unwrap_or_default(),
@@ -253,24 +253,24 @@ impl Conn {
 
     /// Returns the connection's principal, if any permissions apply to it.
     pub fn restricted_principal(&self) -> Option<Principal> {
-        self.rights
+        self.restrictions
             .borrow()
             .as_ref()
-            .map(|rights| rights.principal.clone())
+            .map(|restrictions| restrictions.principal.clone())
     }
 
     /// As [`Principal::may_subscribe`].
     pub fn may_subscribe(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
-        match &*self.rights.borrow() {
-            Some(rights) => rights.principal.may_subscribe(filter, queue),
+        match &*self.restrictions.borrow() {
+            Some(restrictions) => restrictions.principal.may_subscribe(filter, queue),
             None => !subject::is_internal(filter),
         }
     }
 
     /// Returns the run's entries with denied reply subjects removed, or `None` if none is denied.
     pub(crate) fn without_denied_replies(&self, run: &Run<'_>) -> Option<Vec<Entry>> {
-        let rights = self.rights.borrow();
-        let principal = &rights.as_ref()?.principal;
+        let restrictions = self.restrictions.borrow();
+        let principal = &restrictions.as_ref()?.principal;
         let is_denied = |entry: &Entry| !entry.reply.is_empty() && !principal.may_reply_to(run.reply(entry));
         let strip = |entry: &Entry| match is_denied(entry) {
             true => Entry {
@@ -286,35 +286,37 @@ impl Conn {
     }
 
     pub(crate) fn may_send_headers(&self, guards: &Guards, headers: &[u8]) -> bool {
-        self.rights
+        self.restrictions
             .borrow()
             .as_ref()
-            .is_none_or(|rights| guards.permit_headers(&rights.principal, headers))
+            .is_none_or(|restrictions| guards.permit_headers(&restrictions.principal, headers))
     }
 
     pub(crate) fn may_request(&self, guards: &Guards, subject: &[u8], reply: &[u8], payload: &[u8]) -> bool {
-        let rights = self.rights.borrow();
-        rights
+        let restrictions = self.restrictions.borrow();
+        restrictions
             .as_ref()
-            .is_none_or(|rights| guards.permit(&rights.principal, subject, reply, payload))
+            .is_none_or(|restrictions| guards.permit(&restrictions.principal, subject, reply, payload))
     }
 
     /// Whether the user may not read a stored message that the broker delivers to the inbox `route`.
     /// Frontends authorize their internal inboxes themselves.
     pub(crate) fn denies_stored(&self, route: &[u8], subject: &[u8]) -> bool {
-        let rights = self.rights.borrow();
-        rights.as_ref().is_some_and(|rights| {
-            route != subject && !subject::is_internal(route) && !rights.principal.may_read_stored(subject)
+        let restrictions = self.restrictions.borrow();
+        restrictions.as_ref().is_some_and(|restrictions| {
+            route != subject
+                && !subject::is_internal(route)
+                && !restrictions.principal.may_read_stored(subject)
         })
     }
 
     /// Whether any publish permissions apply to the connection.
     #[inline]
     pub fn restricts_publish(&self) -> bool {
-        self.rights
+        self.restrictions
             .borrow()
             .as_ref()
-            .is_some_and(|rights| rights.permissions.restricts_publish())
+            .is_some_and(|restrictions| restrictions.permissions.restricts_publish())
     }
 
     /// Whether the connection may publish to `subject` now, by its permissions or as a response to a request.
@@ -329,60 +331,62 @@ impl Conn {
 
     /// Checks the permissions, and counts `messages` against `allow_responses`.
     pub(crate) fn authorize_publish(&self, subject: &[u8], messages: i64) -> bool {
-        let mut rights = self.rights.borrow_mut();
-        let Some(rights) = rights.as_deref_mut() else {
+        let mut restrictions = self.restrictions.borrow_mut();
+        let Some(restrictions) = restrictions.as_deref_mut() else {
             return true;
         };
-        if !rights.permissions.restricts_publish() {
+        if !restrictions.permissions.restricts_publish() {
             return true;
         }
-        if rights.last_publish.0 != subject {
-            rights.last_publish = (subject.to_vec(), rights.permissions.may_publish(subject));
+        if restrictions.last_publish.0 != subject {
+            restrictions.last_publish = (subject.to_vec(), restrictions.permissions.may_publish(subject));
         }
-        rights.last_publish.1 || rights.use_reply(subject, messages)
+        restrictions.last_publish.1 || restrictions.use_reply(subject, messages)
     }
 
     /// Records the reply subjects of requests that were just delivered, for `allow_responses`.
-    pub(crate) fn expect_answers(&self, run: &Run<'_>) {
+    pub(crate) fn track_requests(&self, run: &Run<'_>) {
         self.expect_responses(|| run.entries.iter().map(|entry| run.reply(entry)));
     }
 
     /// Records reply subjects that the frontend decodes from stored requests. Calls `replies` only with `allow_responses`.
     pub fn expect_responses<I: IntoIterator<Item: AsRef<[u8]>>>(&self, replies: impl FnOnce() -> I) {
-        let mut rights = self.rights.borrow_mut();
-        let Some(rights) = rights.as_deref_mut() else {
+        let mut restrictions = self.restrictions.borrow_mut();
+        let Some(restrictions) = restrictions.as_deref_mut() else {
             return;
         };
-        let Some(bounds) = rights.permissions.responses() else {
+        let Some(bounds) = restrictions.permissions.responses() else {
             return;
         };
         for reply in replies() {
             let reply = reply.as_ref();
             let reply = subject::split_correlated(reply).map_or(reply, |(_, subject)| subject);
-            if reply.is_empty() || rights.permissions.may_publish(reply) {
+            if reply.is_empty() || restrictions.permissions.may_publish(reply) {
                 continue;
             }
-            if rights.replies.len() >= MAX_OPEN_REPLIES {
-                rights.prune_replies(bounds);
+            if restrictions.replies.len() >= MAX_OPEN_REPLIES {
+                restrictions.prune_replies(bounds);
             }
-            rights.replies.insert(Box::from(reply), (0, Instant::now()));
+            restrictions.replies.insert(Box::from(reply), (0, Instant::now()));
         }
     }
 
     #[inline]
-    pub(crate) fn has_rights(&self) -> bool {
-        self.rights.borrow().is_some()
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.restrictions.borrow().is_some()
     }
 
     /// Whether the permissions forbid delivering a message on `subject` to this subscription.
     pub(crate) fn denies_delivery(&self, subscription: &Subscription, subject: &[u8]) -> bool {
-        let rights: Ref<'_, _> = self.rights.borrow();
-        rights.as_ref().is_some_and(|rights| {
-            rights
+        let restrictions: Ref<'_, _> = self.restrictions.borrow();
+        restrictions.as_ref().is_some_and(|restrictions| {
+            restrictions
                 .permissions
                 .needs_delivery_check(subscription.filter(), subscription.queue())
                 && !subject::is_internal(subject)
-                && rights.permissions.denies_delivery(subject, subscription.queue())
+                && restrictions
+                    .permissions
+                    .denies_delivery(subject, subscription.queue())
         })
     }
 
@@ -391,7 +395,7 @@ impl Conn {
     }
 
     /// Discards the pending output.
-    pub fn forget_pending(&self) {
+    pub fn discard_pending(&self) {
         self.out.borrow_mut().clear();
     }
 
@@ -418,16 +422,16 @@ impl Conn {
     }
 }
 
-impl Rights {
+impl Restrictions {
     fn use_reply(&mut self, subject: &[u8], messages: i64) -> bool {
         let Some(bounds) = self.permissions.responses() else {
             return false;
         };
-        let Some((answers, since)) = self.replies.get_mut(subject) else {
+        let Some((responses, since)) = self.replies.get_mut(subject) else {
             return false;
         };
-        let used_up = bounds.max_messages > 0 && *answers >= bounds.max_messages;
-        *answers += messages;
+        let used_up = bounds.max_messages > 0 && *responses >= bounds.max_messages;
+        *responses += messages;
         if used_up || is_expired(*since, bounds) || !self.permissions.may_respond(subject) {
             self.replies.remove(subject);
             return false;
@@ -436,8 +440,8 @@ impl Rights {
     }
 
     fn prune_replies(&mut self, bounds: ResponsePermission) {
-        self.replies.retain(|_, (answers, since)| {
-            !(is_expired(*since, bounds) || bounds.max_messages > 0 && *answers >= bounds.max_messages)
+        self.replies.retain(|_, (responses, since)| {
+            !(is_expired(*since, bounds) || bounds.max_messages > 0 && *responses >= bounds.max_messages)
         });
         if self.replies.len() >= MAX_OPEN_REPLIES {
             let mut times: Vec<Instant> = self.replies.values().map(|(_, since)| *since).collect();

@@ -12,7 +12,7 @@ const MAX_NAMES: usize = 1000;
 /// Collects the counts of names beyond the limit.
 const OTHER: &[u8] = b"(other)";
 /// At the limit, a name that has been unused for this long is evicted.
-const IDLE: Duration = Duration::from_secs(3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 const SHARDS: usize = 16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl Counters {
             {
                 (*seen, *changed) = (*sum, now);
             }
-            !is_full || now.saturating_duration_since(*changed) < IDLE
+            !is_full || now.saturating_duration_since(*changed) < IDLE_TIMEOUT
         });
         if is_full && names.len() < MAX_NAMES {
             for shard in &self.shards {
@@ -108,9 +108,9 @@ mod tests {
         assert_eq!((sums.len(), sums["(other)"].produced), (MAX_NAMES + 1, 5));
 
         std::thread::scope(|scope| drop(scope.spawn(|| counters.consumed("7", 2))));
-        counters.snapshot(now + IDLE);
+        counters.snapshot(now + IDLE_TIMEOUT);
         counters.produced("new", 1);
-        let sums = counters.snapshot(now + IDLE);
+        let sums = counters.snapshot(now + IDLE_TIMEOUT);
         assert_eq!(Vec::from_iter(sums.keys()), ["(other)", "7", "new"]);
         assert_eq!(
             sums["7"],

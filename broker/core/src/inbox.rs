@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn everything_sent_is_received_once_and_in_order_a_sender() {
+    async fn items_are_received_once_and_in_order_per_sender() {
         const SENDERS: usize = 4;
         const EACH: usize = 10_000;
         let inbox = Arc::new(Inbox::default());

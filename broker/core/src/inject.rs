@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use crate::account::{Account, AccountId};
-use crate::interest::places::is_worker;
-use crate::interest::{Members, Places, QueueInterest, places};
+use crate::interest::destinations::is_worker;
+use crate::interest::{Destinations, Members, QueueInterest, destinations};
 use crate::message::{Batch, Body, Message};
 use crate::node::Node;
 use crate::subscription::Subscription;
@@ -32,7 +32,7 @@ pub struct Injection {
 
 /// The result of sending an [`Injection`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Injected {
+pub struct InjectionResult {
     /// Number of messages that have a recipient, according to the node-wide interest.
     pub reached: usize,
     /// A worker's or peer's queue is over its limit, so the caller should back off.
@@ -58,7 +58,7 @@ impl Injection {
 
     /// Closes `gate` briefly whenever a recipient falls behind.
     #[must_use]
-    pub fn gated(mut self, gate: &Arc<Gate>) -> Self {
+    pub fn gated(mut self, gate: &Arc<BackpressureGate>) -> Self {
         self.batch.gate = Some(Arc::clone(gate));
         self
     }
@@ -112,31 +112,31 @@ impl Injection {
 
 impl Node {
     /// Sends an injection to the workers and peers with matching subscriptions.
-    pub fn inject(&self, injection: Injection) -> Injected {
+    pub fn inject(&self, injection: Injection) -> InjectionResult {
         let Injection {
             account,
             mut batch,
             captured,
         } = injection;
-        let mut injected = Injected::default();
-        let mut places = 0;
+        let mut injected = InjectionResult::default();
+        let mut destinations = 0;
         let (mut begin, count) = (0, batch.runs.len());
         while begin < count {
             let (end, are_alike) = siblings(&account, &batch, begin..count);
-            let mut known: Option<Targets> = None;
+            let mut cached: Option<Targets> = None;
             for at in begin..end {
-                let targets = known.unwrap_or_else(|| address(&account, &mut batch, at, captured));
-                known = (are_alike && targets.is_plain).then_some(targets);
-                batch.runs[at].places = targets.plain;
+                let targets = cached.unwrap_or_else(|| resolve_targets(&account, &mut batch, at, captured));
+                cached = (are_alike && targets.is_plain).then_some(targets);
+                batch.runs[at].destinations = targets.plain;
                 batch.runs[at].tapped = captured;
-                places |= targets.places;
-                if targets.anybody {
+                destinations |= targets.destinations;
+                if targets.has_recipients {
                     injected.reached += batch.runs[at].entries.len();
                 }
             }
             begin = end;
         }
-        injected.full = self.send_batch(batch, places);
+        injected.full = self.send_batch(batch, destinations);
         injected
     }
 
@@ -147,10 +147,12 @@ impl Node {
     }
 
     /// Sends a batch to each destination. Returns whether any of their queues is now over its limit.
-    pub(crate) fn send_batch(&self, batch: Batch, places: Places) -> bool {
+    pub(crate) fn send_batch(&self, batch: Batch, destinations: Destinations) -> bool {
         let bytes = batch.size_bytes();
         let batch = Arc::new(batch);
-        places::each(places).fold(false, |full, place| self.send_to(place, &batch, bytes) | full)
+        destinations::each(destinations).fold(false, |full, destination| {
+            self.send_to(destination, &batch, bytes) | full
+        })
     }
 }
 
@@ -158,9 +160,9 @@ impl Node {
 #[derive(Clone, Copy)]
 struct Targets {
     /// Destinations with plain subscriptions; `destinations` adds those chosen for queue groups.
-    plain: Places,
-    places: Places,
-    anybody: bool,
+    plain: Destinations,
+    destinations: Destinations,
+    has_recipients: bool,
     /// No queue group or tap matches the run.
     is_plain: bool,
 }
@@ -175,18 +177,22 @@ fn siblings(account: &Account, batch: &Batch, runs: Range<usize>) -> (usize, boo
     let (parent, second) = (parent_of(runs.start), runs.start + 1);
     let end = (second..runs.end).find(|at| parent_of(*at) != parent);
     let end = end.unwrap_or(runs.end);
-    let are_alike = end > second && parent.is_some_and(|parent| !account.interest.tells_apart(parent));
+    let are_alike =
+        end > second && parent.is_some_and(|parent| !account.interest.distinguishes_children(parent));
     (end, are_alike)
 }
 
 /// Resolves the destinations of one run, passes it to taps, and appends a run for each queue group delivery.
-fn address(account: &Account, batch: &mut Batch, at: usize, captured: bool) -> Targets {
+fn resolve_targets(account: &Account, batch: &mut Batch, at: usize, captured: bool) -> Targets {
     let mut plain = 0;
     let mut queues: Vec<QueueInterest> = Vec::new();
     let mut taps: Vec<Arc<dyn Tap>> = Vec::new();
     account.interest.visit(batch.route(&batch.runs[at]), |interest| {
         plain |= interest.plain;
-        interest.queues.iter().for_each(|queue| join(&mut queues, queue));
+        interest
+            .queues
+            .iter()
+            .for_each(|queue| merge_queue(&mut queues, queue));
         if captured {
             tap::add_once(&mut taps, &interest.taps);
         }
@@ -198,40 +204,40 @@ fn address(account: &Account, batch: &mut Batch, at: usize, captured: bool) -> T
         worker: 0,
         conn: 0,
     };
-    tap::give(&taps, source, &run);
-    let places = plain | send_to_queues(batch, at, &queues);
+    tap::deliver(&taps, source, &run);
+    let destinations = plain | send_to_queues(batch, at, &queues);
     Targets {
         plain,
-        places,
+        destinations,
         is_plain: queues.is_empty() && taps.is_empty(),
-        anybody: places != 0 || !taps.is_empty(),
+        has_recipients: destinations != 0 || !taps.is_empty(),
     }
 }
 
 /// Adds a queue group to `queues`, merging groups of the same name that matched through different filters.
-pub(crate) fn join(queues: &mut Vec<QueueInterest>, found: &QueueInterest) {
+pub(crate) fn merge_queue(queues: &mut Vec<QueueInterest>, found: &QueueInterest) {
     match queues.iter_mut().find(|queue| queue.name == found.name) {
         Some(queue) => queue.members.extend_from_slice(&found.members),
         None => queues.push(found.clone()),
     }
 }
 
-fn send_to_queues(batch: &mut Batch, at: usize, queues: &[QueueInterest]) -> Places {
-    let mut places = 0;
+fn send_to_queues(batch: &mut Batch, at: usize, queues: &[QueueInterest]) -> Destinations {
+    let mut destinations = 0;
     for queue in queues {
         for entry in batch.runs[at].entries.clone() {
-            if let Some(place) = pick(queue) {
-                batch.add_queue_run(at, entry, &queue.name, place);
-                places |= 1 << place;
+            if let Some(destination) = pick(queue) {
+                batch.add_queue_run(at, entry, &queue.name, destination);
+                destinations |= 1 << destination;
             }
         }
     }
-    places
+    destinations
 }
 
 /// Picks a worker for a queue group, weighted by its members, or a peer if no worker has any.
 fn pick(queue: &QueueInterest) -> Option<usize> {
-    pick_worker(queue).or_else(|| pick_among(queue, |place| !is_worker(place)))
+    pick_worker(queue).or_else(|| pick_among(queue, |destination| !is_worker(destination)))
 }
 
 /// Picks a worker for a queue group, weighted by its members.
@@ -239,19 +245,24 @@ pub(crate) fn pick_worker(queue: &QueueInterest) -> Option<usize> {
     pick_among(queue, is_worker)
 }
 
-fn pick_among(queue: &QueueInterest, is_asked: impl Fn(usize) -> bool) -> Option<usize> {
-    let asked = || queue.members.iter().filter(|(place, _)| is_asked(*place));
+fn pick_among(queue: &QueueInterest, is_candidate: impl Fn(usize) -> bool) -> Option<usize> {
+    let candidates = || {
+        queue
+            .members
+            .iter()
+            .filter(|(destination, _)| is_candidate(*destination))
+    };
     let weight = |members: &Members| u64::from(members.count());
-    let total: u64 = asked().map(|(_, members)| weight(members)).sum();
+    let total: u64 = candidates().map(|(_, members)| weight(members)).sum();
     let mut at = random().checked_rem(total)?;
-    for (place, members) in asked() {
+    for (destination, members) in candidates() {
         let weight = weight(members);
         if at < weight {
-            return Some(*place);
+            return Some(*destination);
         }
         at -= weight;
     }
-    asked().map(|(place, _)| *place).next()
+    candidates().map(|(destination, _)| *destination).next()
 }
 
 /// splitmix64, to spread messages evenly over queue members.
@@ -268,14 +279,14 @@ fn random() -> u64 {
 
 /// Signals to the sender of injections that a recipient has fallen behind.
 #[derive(Debug, Default)]
-pub struct Gate {
+pub struct BackpressureGate {
     /// Nanoseconds since `START`; 0 if the gate was never closed.
     closed_until: AtomicU64,
 }
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-impl Gate {
+impl BackpressureGate {
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
@@ -297,7 +308,7 @@ fn now_ns() -> u64 {
 }
 
 /// Caches the subscriptions that matched the last route, since most injections have only one.
-pub(crate) struct Matched<'a> {
+pub(crate) struct MatchCache<'a> {
     worker: &'a Worker,
     account: AccountId,
     route: Option<&'a [u8]>,
@@ -306,7 +317,7 @@ pub(crate) struct Matched<'a> {
     targets: Vec<Rc<Subscription>>,
 }
 
-impl<'a> Matched<'a> {
+impl<'a> MatchCache<'a> {
     pub(crate) fn new(worker: &'a Worker) -> Self {
         Self {
             worker,
@@ -332,7 +343,7 @@ impl<'a> Matched<'a> {
             targets.clear();
             local.interest.borrow().visit_plain(route, |target| {
                 let conn = target.conn();
-                if conn.has_rights() {
+                if conn.is_restricted() {
                     self.filtered_for = Some(subject);
                 }
                 if !conn.denies_delivery(target, route) && !conn.denies_stored(route, subject) {
@@ -344,7 +355,7 @@ impl<'a> Matched<'a> {
     }
 }
 
-impl Drop for Matched<'_> {
+impl Drop for MatchCache<'_> {
     fn drop(&mut self) {
         self.targets.clear();
         self.worker.targets.set(std::mem::take(&mut self.targets));

@@ -27,26 +27,27 @@ pub mod pools;
 pub mod reserved;
 mod restricted;
 mod route;
-mod routes;
+mod route_cache;
 pub mod subject;
 mod subscription;
 mod sync;
 mod tap;
-mod witness;
+mod trace;
 mod worker;
 
-pub use conn::{Conn, ConnIo, Cut, Encoder, LONG_SUBJECT_BYTES, Picked, Traffic};
+pub use conn::{Conn, ConnIo, DisconnectReason, Encoder, LONG_SUBJECT_BYTES, RunSelection, Traffic};
 pub use deliver::{Forbidden, Publisher};
-pub use inject::{Gate, Injected, Injection};
+pub use inject::{BackpressureGate, Injection, InjectionResult};
 pub use interest::{MAX_PEERS, MAX_WORKERS};
 pub use message::{Entry, Run, Span};
 pub use node::Node;
 pub use outbound::{BufferPool, MAX_SLICES, Outbound};
 pub use peers::{
-    Arrival, ForwardError, Forwarded, Peer, PeerError, PeerMessage, PeerOrigin, PeerRun, PeerTraffic, Wanted,
+    ForwardError, ForwardReceiver, InboundBatch, Peer, PeerError, PeerInterest, PeerMessage, PeerOrigin,
+    PeerRun, PeerTraffic,
 };
 
 pub use subscription::Subscription;
 pub use tap::{Collector, Source, Tap, TapId, TapInterest};
-pub use witness::{Missed, Witness};
+pub use trace::{MessageTracer, SkipReason};
 pub use worker::{SubscribeError, Worker};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::account::AccountId;
-use crate::inject::Gate;
-use crate::interest::Places;
+use crate::inject::BackpressureGate;
+use crate::interest::Destinations;
 
 /// A byte range in a buffer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl Span {
 
     /// Returns the range of `part` within `whole`. `part` must be a subslice of it, or empty.
     #[inline]
-    pub fn of(whole: &[u8], part: &[u8]) -> Self {
+    pub fn within(whole: &[u8], part: &[u8]) -> Self {
         if part.is_empty() {
             return Self::default();
         }
@@ -71,7 +71,7 @@ pub struct Run<'a> {
     /// The buffer that body spans refer to.
     pub buffer: &'a [u8],
     /// The buffer that reply spans refer to.
-    pub names: &'a [u8],
+    pub reply_buffer: &'a [u8],
     pub entries: &'a [Entry],
     /// Set when `buffer` is reference-counted: large bodies can then be delivered without a copy.
     pub shared: Option<&'a Bytes>,
@@ -86,7 +86,7 @@ impl<'a> Run<'a> {
     /// Returns an entry's reply subject, which is empty if it has none.
     #[inline]
     pub fn reply(&self, entry: &Entry) -> &'a [u8] {
-        &self.names[entry.reply.range()]
+        &self.reply_buffer[entry.reply.range()]
     }
 
     /// Returns an entry's headers and payload.
@@ -134,7 +134,7 @@ pub(crate) struct Batch {
     entries: Vec<Entry>,
     pub(crate) runs: Vec<BatchRun>,
     /// Closed when a recipient of injected messages falls behind.
-    pub(crate) gate: Option<Arc<Gate>>,
+    pub(crate) gate: Option<Arc<BackpressureGate>>,
     /// Dropped when all destinations have processed the batch.
     pub(crate) receipt: Option<Receipt>,
 }
@@ -145,7 +145,7 @@ pub(crate) type Receipt = Box<dyn std::any::Any + Send + Sync>;
 /// One run of a batch.
 pub(crate) struct BatchRun {
     pub(crate) account: AccountId,
-    pub(crate) places: Places,
+    pub(crate) destinations: Destinations,
     /// The target queue group, or `None` for plain subscriptions.
     queue: Option<Span>,
     /// Already redirected once, because the chosen worker had no member left.
@@ -199,7 +199,7 @@ pub(crate) struct Origin {
 /// The routing fields of a run that is added to a batch; see [`BatchRun`].
 pub(crate) struct Address<'a> {
     pub(crate) account: AccountId,
-    pub(crate) places: Places,
+    pub(crate) destinations: Destinations,
     pub(crate) queue: Option<&'a [u8]>,
     pub(crate) redirected: bool,
     pub(crate) sole: bool,
@@ -211,7 +211,7 @@ pub(crate) struct Address<'a> {
 }
 
 /// Maximum initial capacity of a batch.
-const BATCH_BYTES: usize = 64 << 10;
+const MAX_INITIAL_BYTES: usize = 64 << 10;
 
 impl Batch {
     pub(crate) fn is_empty(&self) -> bool {
@@ -238,8 +238,11 @@ impl Batch {
     }
 
     /// Counts the messages addressed to one destination.
-    pub(crate) fn messages_for(&self, place: usize) -> u64 {
-        let runs = self.runs.iter().filter(|run| run.places & (1 << place) != 0);
+    pub(crate) fn messages_for(&self, destination: usize) -> u64 {
+        let runs = self
+            .runs
+            .iter()
+            .filter(|run| run.destinations & (1 << destination) != 0);
         runs.map(|run| run.entries.len() as u64).sum()
     }
 
@@ -247,7 +250,7 @@ impl Batch {
     pub(crate) fn push(&mut self, address: Address<'_>, run: &Run<'_>) {
         if self.bytes.capacity() == 0 {
             // Most batches end up about the size of one read. Reserving that avoids repeated reallocation.
-            self.bytes.reserve(run.buffer.len().min(BATCH_BYTES));
+            self.bytes.reserve(run.buffer.len().min(MAX_INITIAL_BYTES));
         }
         let queue = address.queue.map(|queue| self.put(queue));
         let subject = self.put(run.subject);
@@ -256,7 +259,7 @@ impl Batch {
         self.copy_entries(run);
         self.runs.push(BatchRun {
             account: address.account,
-            places: address.places,
+            destinations: address.destinations,
             queue,
             redirected: address.redirected,
             sole: address.sole,
@@ -307,7 +310,7 @@ impl Batch {
         };
         self.runs.push(BatchRun {
             account,
-            places: 0,
+            destinations: 0,
             queue: None,
             redirected: false,
             sole: false,
@@ -322,22 +325,22 @@ impl Batch {
     }
 
     /// Adds a run that also sends one message of run `at` to a queue group on `destination`.
-    pub(crate) fn add_queue_run(&mut self, at: usize, entry: u32, queue: &[u8], place: usize) {
+    pub(crate) fn add_queue_run(&mut self, at: usize, entry: u32, queue: &[u8], destination: usize) {
         let queue = self.put(queue);
-        let of = &self.runs[at];
+        let source = &self.runs[at];
         let run = BatchRun {
-            account: of.account,
-            places: 1 << place,
+            account: source.account,
+            destinations: 1 << destination,
             queue: Some(queue),
             redirected: false,
             sole: false,
             origin: None,
-            from_peer: of.from_peer,
+            from_peer: source.from_peer,
             tapped: false,
-            subject: of.subject,
-            route: of.route,
+            subject: source.subject,
+            route: source.route,
             entries: entry..entry + 1,
-            shared: of.shared.clone(),
+            shared: source.shared.clone(),
         };
         self.runs.push(run);
     }
@@ -375,7 +378,7 @@ impl Batch {
         Run {
             subject: &self.bytes[run.subject.range()],
             buffer: run.shared.as_ref().map_or(&self.bytes[..], |shared| &shared[..]),
-            names: &self.bytes,
+            reply_buffer: &self.bytes,
             entries: &self.entries[run.entries.start as usize..run.entries.end as usize],
             shared: run.shared.as_ref(),
         }
@@ -396,7 +399,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_gives_back_what_was_put_in() {
+    fn runs_round_trip_through_a_batch() {
         let buffer = b"inboxhello";
         let entries = [
             Entry {
@@ -413,7 +416,7 @@ mod tests {
         let run = Run {
             subject: b"a.b",
             buffer,
-            names: buffer,
+            reply_buffer: buffer,
             entries: &entries,
             shared: None,
         };
@@ -421,7 +424,7 @@ mod tests {
         let mut batch = Batch::default();
         let address = |queue| Address {
             account: AccountId(3),
-            places: 2,
+            destinations: 2,
             queue,
             redirected: false,
             sole: false,

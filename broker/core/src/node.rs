@@ -11,7 +11,7 @@ use crate::budget::Budget;
 use crate::config::CoreLimits;
 use crate::inbox::Inbox;
 use crate::interest::MAX_WORKERS;
-use crate::interest::places::is_worker;
+use crate::interest::destinations::is_worker;
 use crate::message::Batch;
 use crate::peers::Peers;
 use crate::worker::Worker;
@@ -34,14 +34,14 @@ pub struct Node {
     pub limits: CoreLimits,
     pub guards: Guards,
     pub budget: Arc<Budget>,
-    workers: Box<[Seat]>,
+    workers: Box<[WorkerHandle]>,
     pub(crate) peers: Arc<Peers>,
     next_conn: AtomicU64,
 }
 
 /// The part of a worker that other threads can access.
 #[derive(Default)]
-struct Seat {
+struct WorkerHandle {
     inbox: Inbox<WorkerMessage>,
     connections: AtomicUsize,
 }
@@ -63,7 +63,7 @@ impl Node {
             budget: Budget::new(limits.request_budget_bytes),
             limits,
             guards: Guards::default(),
-            workers: (0..count).map(|_| Seat::default()).collect(),
+            workers: (0..count).map(|_| WorkerHandle::default()).collect(),
             peers,
             next_conn: AtomicU64::new(1),
         })
@@ -80,8 +80,12 @@ impl Node {
 
     /// Picks the worker with the fewest connections, and counts a new one for it until [`Worker::detach`].
     pub fn assign(&self) -> usize {
-        let load = |seat: &Seat| seat.connections.load(Ordering::Relaxed);
-        let least = self.workers.iter().enumerate().min_by_key(|(_, seat)| load(seat));
+        let load = |handle: &WorkerHandle| handle.connections.load(Ordering::Relaxed);
+        let least = self
+            .workers
+            .iter()
+            .enumerate()
+            .min_by_key(|(_, handle)| load(handle));
         let worker = least.map_or(0, |(index, _)| index);
         self.workers[worker].connections.fetch_add(1, Ordering::Relaxed);
         worker
@@ -96,7 +100,7 @@ impl Node {
     pub fn connections(&self) -> usize {
         self.workers
             .iter()
-            .map(|seat| seat.connections.load(Ordering::Relaxed))
+            .map(|handle| handle.connections.load(Ordering::Relaxed))
             .sum()
     }
 
@@ -110,25 +114,25 @@ impl Node {
     }
 
     /// Runs `query` on every worker, and collects the results.
-    pub async fn ask_all<T: Send + 'static>(
+    pub async fn query_workers<T: Send + 'static>(
         &self,
-        question: impl Fn(&Rc<Worker>) -> T + Send + Sync + 'static,
+        query: impl Fn(&Rc<Worker>) -> T + Send + Sync + 'static,
     ) -> Vec<T> {
-        let question = Arc::new(question);
-        let mut answers = Vec::with_capacity(self.workers.len());
+        let query = Arc::new(query);
+        let mut receivers = Vec::with_capacity(self.workers.len());
         for worker in 0..self.workers.len() {
             let (sender, receiver) = tokio::sync::oneshot::channel();
-            let question = Arc::clone(&question);
+            let query = Arc::clone(&query);
             self.call(worker, move |worker| {
                 // The caller may have stopped waiting.
-                let _ = sender.send(question(worker));
+                let _ = sender.send(query(worker));
             });
-            answers.push(receiver);
+            receivers.push(receiver);
         }
-        let mut all = Vec::with_capacity(answers.len());
-        for answer in answers {
-            if let Ok(answer) = answer.await {
-                all.push(answer);
+        let mut all = Vec::with_capacity(receivers.len());
+        for result in receivers {
+            if let Ok(result) = result.await {
+                all.push(result);
             }
         }
         all
@@ -140,12 +144,12 @@ impl Node {
 
     /// Sends a batch of size `bytes` to a worker or peer. Returns whether its queue is now over the limit.
     #[inline]
-    pub(crate) fn send_to(&self, place: usize, batch: &Arc<Batch>, bytes: usize) -> bool {
-        if is_worker(place) {
-            let waiting = self.send(place, WorkerMessage::Batch(Arc::clone(batch)), bytes);
+    pub(crate) fn send_to(&self, destination: usize, batch: &Arc<Batch>, bytes: usize) -> bool {
+        if is_worker(destination) {
+            let waiting = self.send(destination, WorkerMessage::Batch(Arc::clone(batch)), bytes);
             waiting > self.limits.worker_queue_bytes
         } else {
-            self.peers.send(place, batch, bytes)
+            self.peers.send(destination, batch, bytes)
         }
     }
 
@@ -205,7 +209,7 @@ impl Drop for AbortOnPanic {
 }
 
 /// Inbox messages handled before the worker yields to poll its sockets.
-const MESSAGES_A_TURN: usize = 16;
+const MESSAGES_PER_YIELD: usize = 16;
 
 async fn run(worker: &Rc<Worker>, mut stop: tokio::sync::watch::Receiver<bool>) {
     let receive = async {
@@ -213,7 +217,7 @@ async fn run(worker: &Rc<Worker>, mut stop: tokio::sync::watch::Receiver<bool>) 
             let inbox = &worker.node.workers[worker.index].inbox;
             let message = std::future::poll_fn(|cx| inbox.poll_recv(cx)).await;
             worker.receive(message, worker);
-            for _ in 1..MESSAGES_A_TURN {
+            for _ in 1..MESSAGES_PER_YIELD {
                 match inbox.try_recv() {
                     Some(message) => worker.receive(message, worker),
                     None => break,

@@ -114,12 +114,12 @@ impl Outbound {
             }
             self.written -= len;
             if let Some(Chunk::Owned(buffer)) = self.sealed.pop_front() {
-                pool.give(buffer);
+                pool.put_back(buffer);
             }
         }
         if self.written == self.tail.len() {
             self.written = 0;
-            pool.give(std::mem::take(&mut self.tail));
+            pool.put_back(std::mem::take(&mut self.tail));
         }
         if self.sealed.is_empty() && self.sealed.capacity() > 64 {
             self.sealed = VecDeque::new();
@@ -141,7 +141,7 @@ pub struct BufferPool {
 /// Maximum total capacity that a pool retains.
 const POOL_BYTES: usize = 8 << 20;
 /// Larger buffers are freed instead of pooled.
-const KEEP_BYTES: usize = 256 << 10;
+const MAX_POOLED_BUFFER_BYTES: usize = 256 << 10;
 
 impl BufferPool {
     pub fn new() -> Self {
@@ -165,9 +165,9 @@ impl BufferPool {
 
     /// Returns a buffer to the pool.
     #[inline]
-    pub fn give(&mut self, mut buffer: Vec<u8>) {
+    pub fn put_back(&mut self, mut buffer: Vec<u8>) {
         let capacity = buffer.capacity();
-        if capacity == 0 || capacity > KEEP_BYTES || self.bytes + capacity > POOL_BYTES {
+        if capacity == 0 || capacity > MAX_POOLED_BUFFER_BYTES || self.bytes + capacity > POOL_BYTES {
             return;
         }
         buffer.clear();

@@ -22,8 +22,8 @@ impl Permissions {
     pub fn compile(config: &Config) -> Self {
         let publish = &config.publish;
         // As in nats-server, `allow_responses` without an allow list permits only responses.
-        let only_answers = config.allow_responses.is_some() && publish.allow.is_none();
-        let allow = if only_answers {
+        let only_responses = config.allow_responses.is_some() && publish.allow.is_none();
+        let allow = if only_responses {
             Some(&[][..])
         } else {
             publish.allow.as_deref()
@@ -59,7 +59,7 @@ impl Permissions {
     pub fn may_publish(&self, subject: &[u8]) -> bool {
         self.publish_allow
             .as_ref()
-            .is_none_or(|allow| allow.holds(subject))
+            .is_none_or(|allow| allow.matches(subject))
             && !self.denies_publish(subject)
     }
 
@@ -85,21 +85,21 @@ impl Permissions {
     }
 
     /// Whether the user may publish to every subject that `filter` matches.
-    pub fn may_publish_all(&self, filter: &[u8], reach: Reach) -> bool {
+    pub fn may_publish_all(&self, filter: &[u8], scope: WildcardScope) -> bool {
         self.publish_allow
             .as_ref()
             .is_none_or(|allow| allow.covering(filter).plain)
             && !self
                 .publish_deny
                 .as_ref()
-                .is_some_and(|deny| deny.overlaps(filter, reach))
+                .is_some_and(|deny| deny.overlaps(filter, scope))
     }
 
     /// Whether a subscribe deny rule matches any subject that `filter` matches.
-    pub fn denies_any(&self, filter: &[u8], reach: Reach) -> bool {
+    pub fn denies_any(&self, filter: &[u8], scope: WildcardScope) -> bool {
         self.subscribe_deny
             .as_ref()
-            .is_some_and(|deny| deny.overlaps(filter, reach))
+            .is_some_and(|deny| deny.overlaps(filter, scope))
     }
 
     /// Whether a subscribe deny rule that names the queue group matches any subject that `filter` matches.
@@ -121,7 +121,7 @@ impl Permissions {
             && !self
                 .configure_deny
                 .as_ref()
-                .is_some_and(|deny| deny.overlaps(filter, Reach::All))
+                .is_some_and(|deny| deny.overlaps(filter, WildcardScope::All))
     }
 
     /// Whether the user may subscribe to `filter`, optionally in a queue group.
@@ -162,7 +162,7 @@ impl Permissions {
         let Some(deny) = &self.subscribe_deny else {
             return false;
         };
-        if subject::split_at_queue(subject).is_some_and(|(queue, _)| deny.holds(queue)) {
+        if subject::split_at_queue(subject).is_some_and(|(queue, _)| deny.matches(queue)) {
             return true;
         }
         let found = deny.lookup(subject);
@@ -173,7 +173,7 @@ impl Permissions {
 
 /// The subjects that a filter's leading wildcard matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub enum WildcardScope {
     /// All subjects, as in NATS.
     All,
     /// Subjects that do not start with `$`, as in MQTT, AMQP and STOMP.
@@ -236,9 +236,9 @@ impl SubjectSet {
             if !subject::is_insertable(subject.as_bytes()) {
                 continue;
             }
-            trie.update(subject.as_bytes(), |here: &mut Entries| match queue {
-                Some(queue) => here.queues.push(queue.to_owned()),
-                None => here.plain = true,
+            trie.update(subject.as_bytes(), |rules: &mut Entries| match queue {
+                Some(queue) => rules.queues.push(queue.to_owned()),
+                None => rules.plain = true,
             });
             filters.push((subject.to_owned(), queue.map(str::to_owned)));
         }
@@ -250,8 +250,8 @@ impl SubjectSet {
         (!entries.is_empty()).then(|| Self::new(entries))
     }
 
-    fn overlaps(&self, filter: &[u8], reach: Reach) -> bool {
-        let skips_system = reach == Reach::Topics && !filter.starts_with(b"$");
+    fn overlaps(&self, filter: &[u8], scope: WildcardScope) -> bool {
+        let skips_system = scope == WildcardScope::Topics && !filter.starts_with(b"$");
         self.filters.iter().any(|(rule, queue)| {
             queue.is_none()
                 && !(skips_system && rule.starts_with('$'))
@@ -261,12 +261,12 @@ impl SubjectSet {
 
     /// Whether these deny rules match a publish. A NUL counts as a match: a reader in C would see a different subject.
     fn forbids(&self, subject: &[u8]) -> bool {
-        self.holds(subject)
+        self.matches(subject)
             || subject.contains(&0)
-            || subject::split_at_queue(subject).is_some_and(|(queue, _)| self.holds(queue))
+            || subject::split_at_queue(subject).is_some_and(|(queue, _)| self.matches(queue))
     }
 
-    fn holds(&self, subject: &[u8]) -> bool {
+    fn matches(&self, subject: &[u8]) -> bool {
         if has_empty_token(subject) {
             return false;
         }
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_answer_may_publish_nothing_else() {
+    fn allow_responses_denies_other_publishes() {
         let user = Permissions::compile(&Config {
             publish: SubjectPermission {
                 allow: None,

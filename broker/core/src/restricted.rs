@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use crate::account::Account;
 use crate::address;
-use crate::auth::Reach;
+use crate::auth::WildcardScope;
 use crate::subscription::Subscription;
 use crate::worker::{LocalAccount, Worker};
 
@@ -32,7 +32,7 @@ impl Worker {
         let old = markers.remove(&Rc::as_ptr(member));
         if !member.is_closed()
             && let Some(principal) = member.conn().restricted_principal()
-            && principal.denies_any(b">", Reach::All)
+            && principal.denies_any(b">", WildcardScope::All)
             && let Some(user) = principal.user()
         {
             let (filter, mut name) = (marker_subject(group, member.filter()), Vec::new());

@@ -4,24 +4,24 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::account::Account;
-use crate::interest::places::is_worker;
-use crate::interest::{LocalInterest, Members, Places, QueueInterest, shard_of};
+use crate::interest::destinations::is_worker;
+use crate::interest::{Destinations, LocalInterest, Members, QueueInterest, shard_of};
 use crate::subject;
 use crate::subscription::Subscription;
 use crate::tap::{self, Tap};
 
 /// All recipients of a subject, as one worker sees them.
 pub(crate) struct Route {
-    stamp: Stamp,
+    generations: Generations,
     /// This worker's plain subscriptions.
     pub(crate) plain: Vec<Rc<Subscription>>,
     /// Other workers and peers with plain subscriptions.
-    pub(crate) places: Places,
+    pub(crate) destinations: Destinations,
     pub(crate) queues: Vec<QueueRoute>,
     pub(crate) taps: Vec<Arc<dyn Tap>>,
     /// The number of leading tokens that determine the route, which then holds for all longer subjects with that prefix. `None`
     /// if the whole subject matters.
-    decisive: Option<usize>,
+    significant_tokens: Option<usize>,
 }
 
 /// One queue group: one member gets each message.
@@ -39,17 +39,17 @@ pub(crate) struct QueueRoute {
 pub(crate) enum Pick {
     Member(usize),
     /// A member on another worker or peer.
-    Place(usize),
+    Remote(usize),
 }
 
 /// The interest generations that a route was computed from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Stamp {
+struct Generations {
     node: (u64, u64),
     local: (u64, u64),
 }
 
-impl Stamp {
+impl Generations {
     #[inline]
     fn now(account: &Account, local: &LocalInterest, shard: usize) -> Self {
         Self {
@@ -72,30 +72,36 @@ impl QueueRoute {
         if at < local {
             return Some(Pick::Member(at as usize));
         }
-        let place = find(&self.workers, at - local);
+        let destination = find(&self.workers, at - local);
         // The counts can change between summing and searching.
-        place.map(Pick::Place).or((local > 0).then_some(Pick::Member(0)))
+        destination
+            .map(Pick::Remote)
+            .or((local > 0).then_some(Pick::Member(0)))
     }
 
     #[cold]
     fn pick_peer(&self, random: u64) -> Option<Pick> {
         let total: u64 = self.peers.iter().map(weight).sum();
-        find(&self.peers, random.checked_rem(total)?).map(Pick::Place)
+        find(&self.peers, random.checked_rem(total)?).map(Pick::Remote)
     }
 
     /// Returns another worker or peer to try after this worker's members have declined a message.
-    pub(crate) fn elsewhere(&self, may_leave_node: bool) -> Option<usize> {
+    pub(crate) fn fallback(&self, may_leave_node: bool) -> Option<usize> {
         let peers = self.peers.iter().filter(|_| may_leave_node);
-        self.workers.iter().chain(peers).next().map(|(place, _)| *place)
+        self.workers
+            .iter()
+            .chain(peers)
+            .next()
+            .map(|(destination, _)| *destination)
     }
 }
 
 /// Returns the destination that holds the member with index `at`.
-fn find(places: &[(usize, Arc<Members>)], mut at: u64) -> Option<usize> {
-    for place in places {
-        let weight = weight(place);
+fn find(candidates: &[(usize, Arc<Members>)], mut at: u64) -> Option<usize> {
+    for destination in candidates {
+        let weight = weight(destination);
         if at < weight {
-            return Some(place.0);
+            return Some(destination.0);
         }
         at -= weight;
     }
@@ -109,14 +115,14 @@ fn weight((_, members): &(usize, Arc<Members>)) -> u64 {
 impl Route {
     pub(crate) fn build(worker: usize, account: &Account, local: &LocalInterest, subject: &[u8]) -> Self {
         // Read the generations first, so that a concurrent change makes the route stale rather than wrongly fresh.
-        let stamp = Stamp::now(account, local, shard_of(subject));
+        let generations = Generations::now(account, local, shard_of(subject));
         let mut route = Self {
-            stamp,
+            generations,
             plain: Vec::new(),
-            places: 0,
+            destinations: 0,
             queues: Vec::new(),
             taps: Vec::new(),
-            decisive: None,
+            significant_tokens: None,
         };
         if subject::tokens(subject).any(<[u8]>::is_empty) {
             return route;
@@ -125,7 +131,7 @@ impl Route {
         let mut is_checked = false;
         route.plain = matches.plain;
         let mut may_get = |target: &Rc<Subscription>| {
-            is_checked |= target.conn().has_rights();
+            is_checked |= target.conn().is_restricted();
             !target.conn().denies_delivery(target, subject)
         };
         route.plain.retain(&mut may_get);
@@ -138,31 +144,40 @@ impl Route {
                 peers: Vec::new(),
             });
         }
-        let decisive = account.interest.visit_others(worker, subject, |interest| {
-            route.places |= interest.plain & !(1 << worker);
+        let significant_tokens = account.interest.visit_others(worker, subject, |interest| {
+            route.destinations |= interest.plain & !(1 << worker);
             tap::add_once(&mut route.taps, &interest.taps);
             for queue in &interest.queues {
                 route.add_members(worker, queue);
             }
         });
         // The first token is always significant, since it selects the shard.
-        let decisive = decisive.max(matches.decisive).max(1);
-        let is_wide = !is_checked && decisive < subject::tokens(subject).count();
-        route.decisive = is_wide.then_some(decisive);
+        let significant_tokens = significant_tokens.max(matches.significant_tokens).max(1);
+        let holds_for_prefix = !is_checked && significant_tokens < subject::tokens(subject).count();
+        route.significant_tokens = holds_for_prefix.then_some(significant_tokens);
         route
     }
 
     /// Adds a queue group's members on peers and on workers other than `worker`.
     fn add_members(&mut self, worker: usize, queue: &QueueInterest) {
-        let others = queue.members.iter().filter(|(place, _)| *place != worker);
-        let (workers, peers): (Vec<_>, Vec<_>) = others.cloned().partition(|(place, _)| is_worker(*place));
+        let others = queue
+            .members
+            .iter()
+            .filter(|(destination, _)| *destination != worker);
+        let (workers, peers): (Vec<_>, Vec<_>) = others
+            .cloned()
+            .partition(|(destination, _)| is_worker(*destination));
         if workers.is_empty() && peers.is_empty() {
             return;
         }
-        match self.queues.iter_mut().find(|have| have.name == queue.name) {
-            Some(have) => {
-                have.workers.extend(workers);
-                have.peers.extend(peers);
+        match self
+            .queues
+            .iter_mut()
+            .find(|existing| existing.name == queue.name)
+        {
+            Some(existing) => {
+                existing.workers.extend(workers);
+                existing.peers.extend(peers);
             }
             None => self.queues.push(QueueRoute {
                 name: Arc::clone(&queue.name),
@@ -176,11 +191,11 @@ impl Route {
     /// Whether the interest that the route was computed from is unchanged.
     #[inline]
     pub(crate) fn is_fresh(&self, account: &Account, local: &LocalInterest, shard: usize) -> bool {
-        self.stamp == Stamp::now(account, local, shard)
+        self.generations == Generations::now(account, local, shard)
     }
 
-    pub(crate) fn decisive(&self) -> Option<usize> {
-        self.decisive
+    pub(crate) fn significant_tokens(&self) -> Option<usize> {
+        self.significant_tokens
     }
 
     pub(crate) fn targets(&self) -> usize {

@@ -19,7 +19,7 @@ pub struct Subscription {
     max: Cell<u64>,
     delivered: Cell<u64>,
     /// The subscription's index in its filter's list, for removal in constant time.
-    place: Cell<u32>,
+    list_index: Cell<u32>,
     closed: Cell<bool>,
 }
 
@@ -58,7 +58,7 @@ impl Subscription {
             queue_len: queue.map_or(0, |queue| queue.len() as u32 + 1),
             max: Cell::new(0),
             delivered: Cell::new(0),
-            place: Cell::new(0),
+            list_index: Cell::new(0),
             closed: Cell::new(false),
         })
     }
@@ -95,12 +95,12 @@ impl Subscription {
         self.max.set(max);
     }
 
-    pub(crate) fn place(&self) -> usize {
-        self.place.get() as usize
+    pub(crate) fn list_index(&self) -> usize {
+        self.list_index.get() as usize
     }
 
-    pub(crate) fn set_place(&self, place: usize) {
-        self.place.set(place as u32);
+    pub(crate) fn set_list_index(&self, list_index: usize) {
+        self.list_index.set(list_index as u32);
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -64,15 +64,15 @@ pub trait Tap: Send + Sync + 'static {
 pub trait Collector: Send + Sync + 'static {
     /// Submits the messages captured on the calling thread. Called before a tap with another collector gets a message, and
     /// before the batch's responses are written to sockets.
-    fn hand_on(&self);
+    fn flush(&self);
 }
 
 /// Passes a run to taps outside a read batch, flushing their collectors at once.
-pub(crate) fn give(taps: &[Arc<dyn Tap>], source: Source, run: &Run<'_>) {
+pub(crate) fn deliver(taps: &[Arc<dyn Tap>], source: Source, run: &Run<'_>) {
     for tap in taps {
         tap.take(source, run);
         if let Some(collector) = tap.collector() {
-            collector.hand_on();
+            collector.flush();
         }
     }
 }
@@ -94,7 +94,7 @@ pub struct TapInterest {
 /// Adds the taps that are not in `taps` yet, so that one matching through several filters gets a message once.
 pub(crate) fn add_once(taps: &mut Vec<Arc<dyn Tap>>, found: &[TapInterest]) {
     for found in found {
-        if !taps.iter().any(|have| Arc::ptr_eq(have, &found.tap)) {
+        if !taps.iter().any(|existing| Arc::ptr_eq(existing, &found.tap)) {
             taps.push(Arc::clone(&found.tap));
         }
     }

@@ -8,14 +8,14 @@ use std::time::Instant;
 
 use crate::account::{Account, AccountId};
 use crate::auth::Principal;
-use crate::conn::{Conn, Cut, STALL, Stall, Traffic};
-use crate::interest::{LocalInterest, places};
+use crate::conn::{Conn, DisconnectReason, MAX_STALL, Stall, Traffic};
+use crate::interest::{LocalInterest, destinations};
 use crate::message::{Batch, Entry, Origin};
 use crate::node::{Node, WorkerMessage};
 use crate::outbound::BufferPool;
 use crate::restricted::Markers;
 use crate::route::Route;
-use crate::routes::RouteCache;
+use crate::route_cache::RouteCache;
 use crate::subject;
 use crate::subscription::{ById, Subscription};
 use crate::tap::Collector;
@@ -25,13 +25,13 @@ pub(crate) struct LocalAccount {
     pub(crate) account: Arc<Account>,
     pub(crate) interest: RefCell<LocalInterest>,
     /// Traffic of closed connections. That of open ones is summed on demand.
-    past: Cell<Traffic>,
+    closed_traffic: Cell<Traffic>,
 }
 
 /// Inbox messages handled per connection turn, during which the worker's other connections wait.
-const MESSAGES_A_DRAIN: usize = 4;
+const MESSAGES_PER_DRAIN: usize = 4;
 /// Maximum queue groups per filter on one worker, since matching scans all of them.
-const MAX_GROUPS: usize = 1024;
+const MAX_QUEUE_GROUPS: usize = 1024;
 
 /// One worker's state, which never leaves its thread.
 pub struct Worker {
@@ -46,17 +46,17 @@ pub struct Worker {
     /// Runs for other workers and peers, collected until the end of the read batch.
     pub(crate) outgoing: RefCell<Batch>,
     /// Scratch buffer for an encoded run that goes to several connections.
-    pub(crate) image: RefCell<Vec<u8>>,
+    pub(crate) encode_buffer: RefCell<Vec<u8>>,
     /// Scratch buffer for the subscriptions that match a subject.
     pub(crate) targets: Cell<Vec<Rc<Subscription>>>,
     /// Scratch buffer for the entries of a run.
     pub(crate) entries: Cell<Vec<Entry>>,
     /// A recipient that exceeded half its pending limit during this batch.
-    pub(crate) behind: RefCell<Option<Rc<Conn>>>,
+    pub(crate) slow_recipient: RefCell<Option<Rc<Conn>>>,
     /// The collector that holds the messages most recently captured by taps.
     collector: RefCell<Option<Arc<dyn Collector>>>,
     /// The current publisher stores its messages itself, so storing taps are skipped.
-    pub(crate) is_stored_apart: Cell<bool>,
+    pub(crate) skips_storing_taps: Cell<bool>,
     random: Cell<u64>,
 }
 
@@ -85,12 +85,12 @@ impl Worker {
             pool: RefCell::default(),
             dirty: RefCell::default(),
             outgoing: RefCell::default(),
-            image: RefCell::default(),
+            encode_buffer: RefCell::default(),
             targets: Cell::default(),
             entries: Cell::default(),
-            behind: RefCell::default(),
+            slow_recipient: RefCell::default(),
             collector: RefCell::default(),
-            is_stored_apart: Cell::new(false),
+            skips_storing_taps: Cell::new(false),
             // Any odd constant will do: queue members need an even spread, not secrecy.
             random: Cell::new(0x9e37_79b9_7f4a_7c15 ^ ((index as u64) << 32)),
         })
@@ -118,9 +118,9 @@ impl Worker {
         self.unsubscribe_all(conn);
         conn.close();
         if let Some(local) = self.account(conn.account()) {
-            let mut past = local.past.get();
-            past.add(&conn.traffic());
-            local.past.set(past);
+            let mut closed_traffic = local.closed_traffic.get();
+            closed_traffic.add(&conn.traffic());
+            local.closed_traffic.set(closed_traffic);
         }
     }
 
@@ -134,7 +134,10 @@ impl Worker {
 
     /// Returns an account's total traffic on this worker since startup.
     pub fn account_traffic(&self, id: AccountId) -> Traffic {
-        let mut sum = self.account(id).map(|local| local.past.get()).unwrap_or_default();
+        let mut sum = self
+            .account(id)
+            .map(|local| local.closed_traffic.get())
+            .unwrap_or_default();
         for conn in self.conns.borrow().values().filter(|conn| conn.account() == id) {
             sum.add(&conn.traffic());
         }
@@ -148,7 +151,7 @@ impl Worker {
             .borrow()
             .iter()
             .flatten()
-            .for_each(|local| sum.add(&local.past.get()));
+            .for_each(|local| sum.add(&local.closed_traffic.get()));
         self.conns
             .borrow()
             .values()
@@ -208,7 +211,9 @@ impl Worker {
         let Some(local) = self.account(conn.account()) else {
             return Err(SubscribeError::AccountLimit);
         };
-        if queue.is_some_and(|name| local.interest.borrow().groups_beside(filter, name) >= MAX_GROUPS) {
+        if queue
+            .is_some_and(|name| local.interest.borrow().other_group_count(filter, name) >= MAX_QUEUE_GROUPS)
+        {
             return Err(SubscribeError::GroupLimit);
         }
         if !local.account.try_subscribe() {
@@ -225,7 +230,7 @@ impl Worker {
     pub fn unsubscribe(&self, subscription: &Rc<Subscription>) {
         let conn = subscription.conn();
         if conn.subscriptions.borrow_mut().remove(subscription.id()) {
-            self.forget(subscription);
+            self.remove_subscription(subscription);
         }
     }
 
@@ -233,11 +238,11 @@ impl Worker {
     pub fn unsubscribe_all(&self, conn: &Rc<Conn>) {
         let subscriptions = std::mem::take(&mut *conn.subscriptions.borrow_mut());
         for subscription in &subscriptions {
-            self.forget(&subscription.0);
+            self.remove_subscription(&subscription.0);
         }
     }
 
-    fn forget(&self, subscription: &Rc<Subscription>) {
+    fn remove_subscription(&self, subscription: &Rc<Subscription>) {
         subscription.close();
         subscription.conn().io().unsubscribed(subscription.id());
         if let Some(local) = self.account(subscription.conn().account()) {
@@ -272,12 +277,12 @@ impl Worker {
         if !conn.is_closed() {
             conn.out.borrow_mut().append(&mut self.pool.borrow_mut(), write);
             self.mark_dirty(conn);
-            self.cut_beyond_bound(conn);
+            self.enforce_pending_limit(conn);
         }
     }
 
     /// Disconnects a client whose pending output still exceeds the limit after a flush.
-    pub(crate) fn cut_beyond_bound(&self, conn: &Rc<Conn>) {
+    pub(crate) fn enforce_pending_limit(&self, conn: &Rc<Conn>) {
         if conn.pending_bytes() <= self.node.limits.max_pending_bytes {
             return;
         }
@@ -285,7 +290,8 @@ impl Worker {
         let pending_bytes = conn.pending_bytes();
         if pending_bytes > self.node.limits.max_pending_bytes {
             conn.close();
-            conn.io().cut(Cut::PendingBytes { pending_bytes });
+            conn.io()
+                .disconnect(DisconnectReason::PendingBytes { pending_bytes });
         }
     }
 
@@ -319,14 +325,16 @@ impl Worker {
         let stalled = match &*stall {
             None => return false,
             Some(Stall::Recipient(recipient, since)) => {
-                since.elapsed() < STALL && !recipient.is_closed() && self.is_behind(recipient)
+                since.elapsed() < MAX_STALL && !recipient.is_closed() && self.is_behind(recipient)
             }
             Some(Stall::Until(end)) => Instant::now() < *end,
             Some(Stall::Tap(tap)) => tap.is_full(),
             Some(Stall::Worker(worker)) => {
                 self.node.waiting_bytes(*worker) > self.node.limits.worker_queue_bytes
             }
-            Some(Stall::Peer(place, since)) => since.elapsed() < STALL && self.node.peers.is_full(*place),
+            Some(Stall::Peer(destination, since)) => {
+                since.elapsed() < MAX_STALL && self.node.peers.is_full(*destination)
+            }
         };
         if !stalled {
             *stall = None;
@@ -352,7 +360,7 @@ impl Worker {
         let inbox = self.node.inbox(self.index);
         let mark = mark.unwrap_or_else(|| inbox.mark());
         let mut drained = 0;
-        while drained < MESSAGES_A_DRAIN && !inbox.has_reached(mark) {
+        while drained < MESSAGES_PER_DRAIN && !inbox.has_reached(mark) {
             let Some(message) = inbox.try_recv() else { break };
             self.receive(message, self);
             drained += 1;
@@ -385,7 +393,7 @@ impl Worker {
         let local = Rc::new(LocalAccount {
             account,
             interest,
-            past: Cell::default(),
+            closed_traffic: Cell::default(),
         });
         accounts[at] = Some(Rc::clone(&local));
         Some(local)
@@ -417,28 +425,28 @@ impl Worker {
 
     /// Makes `collector` the current one. A different previous one is flushed first, to preserve order.
     #[inline]
-    pub fn collect_with(&self, collector: Option<&Arc<dyn Collector>>) {
+    pub fn switch_collector(&self, collector: Option<&Arc<dyn Collector>>) {
         let is_same = match (&*self.collector.borrow(), collector) {
             (Some(current), Some(next)) => Arc::ptr_eq(current, next),
             (None, None) => true,
             _ => false,
         };
         if !is_same {
-            self.hand_on();
+            self.flush_collector();
             *self.collector.borrow_mut() = collector.cloned();
         }
     }
 
     /// Flushes the current collector.
-    fn hand_on(&self) {
+    fn flush_collector(&self) {
         let collector = self.collector.take();
         if let Some(collector) = collector {
-            collector.hand_on();
+            collector.flush();
         }
     }
 
     pub(crate) fn send_outgoing(&self) {
-        self.hand_on();
+        self.flush_collector();
         let mut outgoing = self.outgoing.borrow_mut();
         if outgoing.is_empty() {
             return;
@@ -446,22 +454,22 @@ impl Worker {
         let batch = Arc::new(std::mem::take(&mut *outgoing));
         drop(outgoing);
         let bytes = batch.size_bytes();
-        let places = batch.runs.iter().fold(0, |all, run| all | run.places);
-        for place in places::each(places) {
-            if self.node.send_to(place, &batch, bytes) {
-                self.stall_origins(&batch, place);
+        let all_destinations = batch.runs.iter().fold(0, |all, run| all | run.destinations);
+        for destination in destinations::each(all_destinations) {
+            if self.node.send_to(destination, &batch, bytes) {
+                self.stall_origins(&batch, destination);
             }
         }
     }
 
-    fn stall_origins(&self, batch: &Batch, place: usize) {
-        let here = |origin: &Origin| origin.peer.is_none() && origin.worker == self.index;
-        for origin in batch.runs.iter().filter_map(|run| run.origin).filter(here) {
+    fn stall_origins(&self, batch: &Batch, destination: usize) {
+        let is_local = |origin: &Origin| origin.peer.is_none() && origin.worker == self.index;
+        for origin in batch.runs.iter().filter_map(|run| run.origin).filter(is_local) {
             if let Some(conn) = self.conn(origin.conn) {
-                *conn.stall.borrow_mut() = Some(if places::is_worker(place) {
-                    Stall::Worker(place)
+                *conn.stall.borrow_mut() = Some(if destinations::is_worker(destination) {
+                    Stall::Worker(destination)
                 } else {
-                    Stall::Peer(place, Instant::now())
+                    Stall::Peer(destination, Instant::now())
                 });
             }
         }

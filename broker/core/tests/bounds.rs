@@ -8,10 +8,10 @@ use std::rc::Rc;
 
 use common::{connect, connect_to, on_worker};
 use mainstem_core::config::CoreLimits;
-use mainstem_core::{BufferPool, ConnIo, Cut, Node, Outbound, SubscribeError};
+use mainstem_core::{BufferPool, ConnIo, DisconnectReason, Node, Outbound, SubscribeError};
 
 /// Runs `work` on the only worker of a new node.
-fn alone(limits: CoreLimits, work: impl FnOnce(&Rc<mainstem_core::Worker>) + Send + 'static) {
+fn on_single_worker(limits: CoreLimits, work: impl FnOnce(&Rc<mainstem_core::Worker>) + Send + 'static) {
     let node = Node::new(CoreLimits { workers: 1, ..limits });
     let (stop, stopping) = tokio::sync::watch::channel(false);
     let threads = node.start(|_| {}, stopping).unwrap();
@@ -23,8 +23,8 @@ fn alone(limits: CoreLimits, work: impl FnOnce(&Rc<mainstem_core::Worker>) + Sen
 }
 
 #[test]
-fn filters_have_a_depth() {
-    alone(CoreLimits::default(), |worker| {
+fn filter_depth_is_limited() {
+    on_single_worker(CoreLimits::default(), |worker| {
         let conn = connect(worker);
         let deep = |tokens: usize| vec!["a"; tokens].join(".");
         assert_eq!(worker.subscribe(&conn, deep(2048).as_bytes(), None, b"1"), Ok(()));
@@ -36,8 +36,8 @@ fn filters_have_a_depth() {
 }
 
 #[test]
-fn a_filter_has_so_many_queue_groups() {
-    alone(CoreLimits::default(), |worker| {
+fn queue_groups_per_filter_are_limited() {
+    on_single_worker(CoreLimits::default(), |worker| {
         let conn = connect(worker);
         let group = |index: usize| format!("group{index}");
         for index in 0..1024 {
@@ -55,12 +55,12 @@ fn a_filter_has_so_many_queue_groups() {
 }
 
 /// A socket that never accepts data.
-struct Stuck(Rc<Cell<Option<Cut>>>);
+struct Stuck(Rc<Cell<Option<DisconnectReason>>>);
 
 impl ConnIo for Stuck {
     fn flush(&self, _out: &mut Outbound, _pool: &mut BufferPool) {}
 
-    fn cut(&self, reason: Cut) {
+    fn disconnect(&self, reason: DisconnectReason) {
         self.0.set(Some(reason));
     }
 
@@ -68,23 +68,23 @@ impl ConnIo for Stuck {
 }
 
 #[test]
-fn answers_count_as_messages_do() {
-    alone(
+fn protocol_responses_count_towards_the_pending_limit() {
+    on_single_worker(
         CoreLimits {
             max_pending_bytes: 64 << 10,
             ..CoreLimits::default()
         },
         |worker| {
-            let cut = Rc::new(Cell::new(None));
-            let conn = connect_to(worker, Box::new(Stuck(Rc::clone(&cut))));
+            let reason = Rc::new(Cell::new(None));
+            let conn = connect_to(worker, Box::new(Stuck(Rc::clone(&reason))));
             for _ in 0..(64 << 10) / 8 {
                 worker.enqueue(&conn, |out| out.extend_from_slice(b"-ERR x\r\n"));
             }
-            assert_eq!(cut.get(), None);
+            assert_eq!(reason.get(), None);
             worker.enqueue(&conn, |out| out.push(b'x'));
             assert_eq!(
-                cut.get(),
-                Some(Cut::PendingBytes {
+                reason.get(),
+                Some(DisconnectReason::PendingBytes {
                     pending_bytes: (64 << 10) + 1
                 })
             );

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use common::{connect, on_worker};
 use mainstem_core::config::CoreLimits;
-use mainstem_core::{Conn, Node, PeerMessage, Publisher, Wanted, Worker};
+use mainstem_core::{Conn, Node, PeerInterest, PeerMessage, Publisher, Worker};
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
@@ -65,7 +65,7 @@ fn count(work: impl FnOnce()) -> u64 {
 }
 
 #[test]
-fn none_on_one_worker_and_a_few_a_batch_between_workers_and_nodes() {
+fn allocates_nothing_locally_and_little_per_remote_batch() {
     let node = Node::new(CoreLimits {
         workers: 2,
         ..CoreLimits::default()
@@ -117,14 +117,14 @@ fn none_on_one_worker_and_a_few_a_batch_between_workers_and_nodes() {
     });
     let peer = node.add_peer(2).unwrap();
     peer.open();
-    let mut arrival = peer.arrival();
-    arrival.take(&PeerMessage::Wanted(Wanted {
+    let mut inbound = peer.inbound_batch();
+    inbound.push(&PeerMessage::Interest(PeerInterest {
         account: "$G",
         filter: b"orders.>",
         queue: None,
         count: 1,
     }));
-    arrival.finish(());
+    inbound.finish(());
     let (small, large) = on_worker(&node, 0, |worker| {
         let publisher = connect(worker);
         publish(worker, &publisher, 10);

@@ -12,19 +12,19 @@ use bytes::Bytes;
 use common::{connect, connect_to, on_worker};
 use mainstem_core::config::CoreLimits;
 use mainstem_core::{
-    BufferPool, Collector, Conn, ConnIo, Cut, Gate, Injection, Node, Outbound, Publisher, Run, Source, Tap,
-    Worker,
+    BackpressureGate, BufferPool, Collector, Conn, ConnIo, DisconnectReason, Injection, Node, Outbound,
+    Publisher, Run, Source, Tap, Worker,
 };
 use parking_lot::Mutex;
 
 /// A tap that records its messages.
 #[derive(Default)]
-struct Keeper {
+struct RecordingTap {
     taken: Mutex<Vec<(u64, String)>>,
     full: AtomicBool,
 }
 
-impl Tap for Keeper {
+impl Tap for RecordingTap {
     fn take(&self, source: Source, run: &Run<'_>) {
         let mut taken = self.taken.lock();
         for entry in run.entries {
@@ -38,7 +38,7 @@ impl Tap for Keeper {
     }
 }
 
-impl Keeper {
+impl RecordingTap {
     fn texts(&self) -> Vec<String> {
         let taken = self.taken.lock();
         taken.iter().map(|(_, text)| text.clone()).collect()
@@ -47,12 +47,12 @@ impl Keeper {
 
 /// Records a connection's output and its number of "no responders" notices.
 #[derive(Clone, Default)]
-struct Seen {
+struct Received {
     bytes: Arc<Mutex<Vec<u8>>>,
     no_responders: Rc<Cell<usize>>,
 }
 
-impl ConnIo for Seen {
+impl ConnIo for Received {
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
         while out.pending() > 0 {
             let front = out.front().to_vec();
@@ -61,7 +61,7 @@ impl ConnIo for Seen {
         }
     }
 
-    fn cut(&self, reason: Cut) {
+    fn disconnect(&self, reason: DisconnectReason) {
         panic!("cut: {reason:?}");
     }
 
@@ -112,29 +112,29 @@ fn a_tap_takes_each_message_once_and_counts_as_a_responder() {
     let node = Arc::clone(&running.node);
     on_worker(&running.node, 0, move |worker| {
         let account = node.accounts.global();
-        let seen = Seen::default();
-        let conn = connect_to(worker, Box::new(seen.clone()));
+        let received = Received::default();
+        let conn = connect_to(worker, Box::new(received.clone()));
         request(worker, &conn, "orders.new");
-        assert_eq!(seen.no_responders.get(), 1);
+        assert_eq!(received.no_responders.get(), 1);
 
-        let keeper = Arc::new(Keeper::default());
+        let recorder = Arc::new(RecordingTap::default());
         let ids: Vec<_> = ["orders.*", "orders.>", ">"]
             .iter()
-            .map(|filter| account.add_tap(filter.as_bytes(), Arc::clone(&keeper) as Arc<dyn Tap>))
+            .map(|filter| account.add_tap(filter.as_bytes(), Arc::clone(&recorder) as Arc<dyn Tap>))
             .collect();
         request(worker, &conn, "orders.new");
-        assert_eq!(keeper.texts(), ["orders.new reply body"]);
-        assert_eq!(keeper.taken.lock()[0].0, conn.id());
-        assert_eq!(seen.no_responders.get(), 1);
+        assert_eq!(recorder.texts(), ["orders.new reply body"]);
+        assert_eq!(recorder.taken.lock()[0].0, conn.id());
+        assert_eq!(received.no_responders.get(), 1);
         assert!(!account.has_interest(b"orders.new"), "a tap is not a subscriber");
 
         for id in ids {
             account.remove_tap(&id.unwrap());
         }
         request(worker, &conn, "orders.new");
-        assert_eq!(keeper.texts().len(), 1);
-        assert_eq!(seen.no_responders.get(), 2);
-        assert!(account.add_tap(b"a..b", keeper).is_none());
+        assert_eq!(recorder.texts().len(), 1);
+        assert_eq!(received.no_responders.get(), 2);
+        assert!(account.add_tap(b"a..b", recorder).is_none());
     });
 }
 
@@ -143,31 +143,31 @@ fn a_full_tap_holds_its_publisher_back() {
     let running = start(1);
     let node = Arc::clone(&running.node);
     on_worker(&running.node, 0, move |worker| {
-        let keeper = Arc::new(Keeper::default());
-        let tap = Arc::clone(&keeper) as Arc<dyn Tap>;
+        let recorder = Arc::new(RecordingTap::default());
+        let tap = Arc::clone(&recorder) as Arc<dyn Tap>;
         node.accounts.global().add_tap(b"a", tap).unwrap();
         let conn = connect(worker);
         request(worker, &conn, "a");
         assert!(!worker.is_stalled(&conn));
-        keeper.full.store(true, Ordering::Relaxed);
+        recorder.full.store(true, Ordering::Relaxed);
         request(worker, &conn, "b");
         assert!(!worker.is_stalled(&conn), "it publishes elsewhere");
         request(worker, &conn, "a");
         assert!(worker.is_stalled(&conn));
-        keeper.full.store(false, Ordering::Relaxed);
+        recorder.full.store(false, Ordering::Relaxed);
         assert!(!worker.is_stalled(&conn));
-        assert_eq!(keeper.texts().len(), 2, "what came was taken");
+        assert_eq!(recorder.texts().len(), 2, "what came was taken");
     });
 }
 
 /// A tap that logs each subject, and whose collector logs each flush.
-struct Collecting(Arc<dyn Collector>, Log);
+struct CollectingTap(Arc<dyn Collector>, Log);
 
 type Log = Arc<Mutex<Vec<String>>>;
 
-struct Noting(Log);
+struct LoggingCollector(Log);
 
-impl Tap for Collecting {
+impl Tap for CollectingTap {
     fn take(&self, _source: Source, run: &Run<'_>) {
         self.1.lock().push(String::from_utf8_lossy(run.subject).into());
     }
@@ -177,27 +177,27 @@ impl Tap for Collecting {
     }
 }
 
-impl Collector for Noting {
-    fn hand_on(&self) {
+impl Collector for LoggingCollector {
+    fn flush(&self) {
         self.0.lock().push("on".into());
     }
 }
 
 #[test]
-fn what_taps_collect_goes_on_before_others_take_anything_and_with_the_batch() {
+fn collector_is_flushed_before_other_taps_and_at_batch_end() {
     let running = start(1);
     let node = Arc::clone(&running.node);
     on_worker(&running.node, 0, move |worker| {
         let log = Log::default();
-        let collector: Arc<dyn Collector> = Arc::new(Noting(Arc::clone(&log)));
+        let collector: Arc<dyn Collector> = Arc::new(LoggingCollector(Arc::clone(&log)));
         let account = node.accounts.global();
         for filter in [b"one", b"two"] {
-            let tap = Arc::new(Collecting(Arc::clone(&collector), Arc::clone(&log)));
+            let tap = Arc::new(CollectingTap(Arc::clone(&collector), Arc::clone(&log)));
             account.add_tap(filter, tap).unwrap();
         }
-        let keeper = Arc::new(Keeper::default());
+        let recorder = Arc::new(RecordingTap::default());
         account
-            .add_tap(b"other", Arc::clone(&keeper) as Arc<dyn Tap>)
+            .add_tap(b"other", Arc::clone(&recorder) as Arc<dyn Tap>)
             .unwrap();
         let taken = || std::mem::take(&mut *log.lock()).join(" ");
         let conn = connect(worker);
@@ -209,7 +209,7 @@ fn what_taps_collect_goes_on_before_others_take_anything_and_with_the_batch() {
         assert_eq!(taken(), "one two one");
         publisher.publish(b"other", b"", 0, b"").unwrap();
         publisher.end_run();
-        assert_eq!((taken().as_str(), keeper.texts().len()), ("on", 1));
+        assert_eq!((taken().as_str(), recorder.texts().len()), ("on", 1));
         publisher.publish(b"two", b"", 0, b"").unwrap();
         drop(publisher);
         worker.finish_batch();
@@ -243,8 +243,8 @@ fn injected_messages_reach_subscriptions_of_all_workers_in_order() {
     assert!(account.has_interest(b"inbox.7") && account.has_interest(b"work"));
     assert!(!account.has_interest(b"inbox"));
 
-    let keeper = Arc::new(Keeper::default());
-    let tap = Arc::clone(&keeper) as Arc<dyn Tap>;
+    let recorder = Arc::new(RecordingTap::default());
+    let tap = Arc::clone(&recorder) as Arc<dyn Tap>;
     account.add_tap(b">", tap).unwrap();
     let mut injection = Injection::new(&account);
     assert!(injection.is_empty());
@@ -256,7 +256,7 @@ fn injected_messages_reach_subscriptions_of_all_workers_in_order() {
     injection.push(b"nowhere", b"nowhere", b"", b"", b"");
     let injected = running.node.inject(injection);
     assert_eq!((injected.reached, injected.full), (200, false));
-    assert!(keeper.texts().is_empty(), "not captured");
+    assert!(recorder.texts().is_empty(), "not captured");
 
     let mut plain = Vec::new();
     let mut members = 0;
@@ -278,12 +278,12 @@ fn injected_messages_reach_subscriptions_of_all_workers_in_order() {
     let mut injection = Injection::new(&account).captured();
     injection.push(b"api.x", b"api.x", b"r", b"h", b"b");
     assert_eq!(running.node.inject(injection).reached, 1);
-    assert_eq!(keeper.texts(), ["api.x r hb"]);
-    assert_eq!(keeper.taken.lock()[0].0, 0);
+    assert_eq!(recorder.texts(), ["api.x r hb"]);
+    assert_eq!(recorder.taken.lock()[0].0, 0);
 }
 
 #[test]
-fn injected_subjects_that_differ_in_their_last_token_reach_who_wants_each() {
+fn injected_sibling_subjects_reach_their_own_subscribers() {
     let running = start(2);
     let wanted = [
         (0, &b"all.*"[..], None),
@@ -298,8 +298,8 @@ fn injected_subjects_that_differ_in_their_last_token_reach_who_wants_each() {
         });
     }
     let account = running.node.accounts.global();
-    let keeper = Arc::new(Keeper::default());
-    let tap = Arc::clone(&keeper) as Arc<dyn Tap>;
+    let recorder = Arc::new(RecordingTap::default());
+    let tap = Arc::clone(&recorder) as Arc<dyn Tap>;
     account.add_tap(b"kept.*", tap).unwrap();
     let mut injection = Injection::new(&account).captured();
     for parent in ["all", "none", "some", "an.other", "work", "kept"] {
@@ -309,7 +309,7 @@ fn injected_subjects_that_differ_in_their_last_token_reach_who_wants_each() {
         }
     }
     assert_eq!(running.node.inject(injection).reached, 13);
-    assert_eq!(keeper.texts().len(), 3);
+    assert_eq!(recorder.texts().len(), 3);
     let got = [0, 1].map(|worker| {
         on_worker(&running.node, worker, |worker| {
             let conns = worker.conns().into_iter();
@@ -320,12 +320,12 @@ fn injected_subjects_that_differ_in_their_last_token_reach_who_wants_each() {
 }
 
 #[test]
-fn bodies_that_stay_where_they_are_come_between_the_others() {
+fn shared_and_copied_bodies_stay_in_order() {
     let running = start(1);
     let node = Arc::clone(&running.node);
     let bytes = on_worker(&running.node, 0, move |worker| {
-        let seen = Seen::default();
-        let conn = connect_to(worker, Box::new(seen.clone()));
+        let received = Received::default();
+        let conn = connect_to(worker, Box::new(received.clone()));
         worker.subscribe(&conn, b"a", None, b"1").unwrap();
         let account = node.accounts.global();
         let mut injection = Injection::new(&account);
@@ -335,7 +335,7 @@ fn bodies_that_stay_where_they_are_come_between_the_others() {
         injection.push(b"a", b"s", b"", b"", b"last");
         assert!(injection.size_bytes() > 20_000);
         node.inject(injection);
-        seen.bytes
+        received.bytes
     });
     on_worker(&running.node, 0, |worker| worker.finish_batch());
     let bytes = std::mem::take(&mut *bytes.lock());
@@ -348,7 +348,7 @@ struct Stuck;
 
 impl ConnIo for Stuck {
     fn flush(&self, _out: &mut Outbound, _pool: &mut BufferPool) {}
-    fn cut(&self, _reason: Cut) {}
+    fn disconnect(&self, _reason: DisconnectReason) {}
     fn no_responders(&self, _subject: &[u8], _reply: &[u8]) {}
 }
 
@@ -360,7 +360,7 @@ fn a_recipient_that_is_behind_closes_the_gate() {
         worker.subscribe(&conn, b"a", None, b"1").unwrap();
     });
     let account = running.node.accounts.global();
-    let gate = Gate::new();
+    let gate = BackpressureGate::new();
     for (bytes, open) in [(20 << 10, true), (20 << 10, true), (30 << 10, false)] {
         let mut injection = Injection::new(&account).gated(&gate);
         injection.push(b"a", b"a", b"", b"", &vec![0; bytes]);

@@ -25,18 +25,18 @@ pub use crate::handshake::HandshakeError;
 /// Maximum concurrent handshakes per listener; further connections wait in the kernel's backlog.
 pub const MAX_HANDSHAKES: usize = 1024;
 /// Initial and maximum delay after a failed accept, as in nats-server.
-const MIN_ACCEPT_PAUSE: Duration = Duration::from_millis(10);
-const MAX_ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+const MIN_ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);
+const MAX_ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// One socket's share of the [connection limit](Listener::with_limit). Its owner drops it after closing the socket.
-pub type Place = OwnedSemaphorePermit;
+pub type SocketPermit = OwnedSemaphorePermit;
 
 /// A connection whose handshakes are done, ready to be registered with any runtime.
 #[derive(Debug)]
 pub struct Accepted<S> {
     /// Nonblocking, with `TCP_NODELAY` set.
     pub stream: TcpStream,
-    pub place: Option<Place>,
+    pub permit: Option<SocketPermit>,
     pub peer: SocketAddr,
     pub local: SocketAddr,
     /// `None` for plain TCP.
@@ -111,22 +111,22 @@ impl Listener {
             .plaintext
             .map(|(socket, _)| tokio::net::TcpListener::from_std(socket));
         let plaintext = plaintext.transpose()?;
-        let places = self.places;
-        let front = Arc::new(Front {
+        let permits = self.permits;
+        let acceptor = Arc::new(Acceptor {
             greeter,
             sink,
             rate: Mutex::default(),
         });
         let mut handshakes = JoinSet::new();
-        let mut pause = MIN_ACCEPT_PAUSE;
+        let mut retry_delay = MIN_ACCEPT_RETRY_DELAY;
         let mut shutdown = pin!(shutdown);
         loop {
             let accept = async {
                 // The semaphore is never closed.
-                let place = Arc::clone(&places).acquire_owned().await.ok();
-                (place, accept_either(&socket, plaintext.as_ref()).await)
+                let permit = Arc::clone(&permits).acquire_owned().await.ok();
+                (permit, accept_either(&socket, plaintext.as_ref()).await)
             };
-            let (place, (accepted, is_plaintext)) = tokio::select! {
+            let (permit, (accepted, is_plaintext)) = tokio::select! {
                 biased;
                 () = &mut shutdown => return Ok(()),
                 Some(_ended) = handshakes.join_next() => continue,
@@ -134,7 +134,7 @@ impl Listener {
             };
             match accepted {
                 Ok((stream, peer)) => {
-                    pause = MIN_ACCEPT_PAUSE;
+                    retry_delay = MIN_ACCEPT_RETRY_DELAY;
                     let peer = canonical(peer);
                     // This fails only if the peer has disconnected, which the next read detects.
                     let _ = stream.set_nodelay(true);
@@ -143,21 +143,21 @@ impl Listener {
                         false => security.load_full(),
                     };
                     if security.is_plain() {
-                        front.hand_over(stream, place, peer, None);
+                        acceptor.hand_over(stream, permit, peer, None);
                     } else {
-                        handshakes.spawn(front.clone().handshake(stream, place, peer, security));
+                        handshakes.spawn(acceptor.clone().handshake(stream, permit, peer, security));
                     }
                 }
                 Err(error) => {
                     tracing::error!(
                         "temporary accept error ({error}), sleeping {} ms",
-                        pause.as_millis()
+                        retry_delay.as_millis()
                     );
                     tokio::select! {
                         () = &mut shutdown => return Ok(()),
-                        () = tokio::time::sleep(pause) => {}
+                        () = tokio::time::sleep(retry_delay) => {}
                     }
-                    pause = (pause * 2).min(MAX_ACCEPT_PAUSE);
+                    retry_delay = (retry_delay * 2).min(MAX_ACCEPT_RETRY_DELAY);
                 }
             }
         }
@@ -184,24 +184,24 @@ fn canonical(addr: SocketAddr) -> SocketAddr {
 }
 
 /// State shared by all handshakes of a listener.
-struct Front<G, F> {
+struct Acceptor<G, F> {
     greeter: Arc<G>,
     sink: F,
-    rate: Mutex<Second>,
+    rate: Mutex<HandshakeRateLimiter>,
 }
 
-impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Front<G, F> {
+impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Acceptor<G, F> {
     async fn handshake(
         self: Arc<Self>,
         mut stream: tokio::net::TcpStream,
-        place: Option<Place>,
+        permit: Option<SocketPermit>,
         peer: SocketAddr,
         security: Arc<Security>,
     ) {
         // This fails only if the socket is already closed, which the handshake detects.
         let local = stream.local_addr().map_or(peer, canonical);
         let admit = || self.admit(security.max_connections_per_second);
-        let steps = Handshake {
+        let handshake = Handshake {
             stream: &mut stream,
             peer,
             local,
@@ -209,13 +209,13 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Front<G, F> 
             greeter: &*self.greeter,
             admit: &admit,
         };
-        match steps.run().await {
-            Ok(secured) => self.hand_over(stream, place, peer, Some(secured)),
+        match handshake.run().await {
+            Ok(secured) => self.hand_over(stream, permit, peer, Some(secured)),
             Err(error) => {
-                let has_answer = !error.is_probe();
+                let sent_response = !error.is_probe();
                 self.greeter.failed(&HandshakeFailure { peer, local, error });
-                if has_answer {
-                    linger(stream, place).await;
+                if sent_response {
+                    linger(stream, permit).await;
                 }
             }
         }
@@ -225,7 +225,7 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Front<G, F> 
     fn hand_over(
         &self,
         stream: tokio::net::TcpStream,
-        place: Option<Place>,
+        permit: Option<SocketPermit>,
         peer: SocketAddr,
         secured: Option<Secured<G::State>>,
     ) {
@@ -236,7 +236,7 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Front<G, F> 
         let accepted = match secured {
             None => Accepted {
                 stream,
-                place,
+                permit,
                 peer,
                 local,
                 layers: None,
@@ -253,7 +253,7 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Front<G, F> 
                 state,
             }) => Accepted {
                 stream,
-                place,
+                permit,
                 peer,
                 local,
                 layers,
@@ -274,13 +274,13 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Front<G, F> 
 
 /// Limits handshakes per one-second window.
 #[derive(Debug, Default)]
-struct Second {
+struct HandshakeRateLimiter {
     start: Option<Instant>,
     admitted: u32,
     rejected: u64,
 }
 
-impl Second {
+impl HandshakeRateLimiter {
     fn admit(&mut self, limit: u32, now: Instant) -> bool {
         if self
             .start
@@ -307,14 +307,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_admits_its_share_and_the_next_one_starts_anew() {
-        let mut second = Second::default();
+    fn rate_limit_resets_every_second() {
+        let mut limiter = HandshakeRateLimiter::default();
         let start = Instant::now();
-        let admitted =
-            |second: &mut Second, after_ms| second.admit(2, start + Duration::from_millis(after_ms));
-        let answers = [0, 1, 999, 1000, 1001, 1002].map(|after_ms| admitted(&mut second, after_ms));
-        assert_eq!(answers, [true, true, false, true, true, false]);
-        assert_eq!(second.rejected, 1);
-        assert!(!Second::default().admit(0, start));
+        let admitted = |limiter: &mut HandshakeRateLimiter, after_ms| {
+            limiter.admit(2, start + Duration::from_millis(after_ms))
+        };
+        let results = [0, 1, 999, 1000, 1001, 1002].map(|after_ms| admitted(&mut limiter, after_ms));
+        assert_eq!(results, [true, true, false, true, true, false]);
+        assert_eq!(limiter.rejected, 1);
+        assert!(!HandshakeRateLimiter::default().admit(0, start));
     }
 }

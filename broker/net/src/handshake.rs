@@ -30,7 +30,7 @@ pub enum HandshakeError {
     #[error("{stage} timed out")]
     Timeout { stage: &'static str },
     #[error("{stage} aborted by the client")]
-    Gone { stage: &'static str },
+    Aborted { stage: &'static str },
     #[error("TLS handshake error: {}", .0.reason())]
     Tls(LayerError),
     #[error("TLS handshake error: certificate not pinned")]
@@ -45,7 +45,7 @@ impl HandshakeError {
     /// Whether the error is typical of port scanners and health checks: a timeout, a disconnect or non-TLS bytes.
     pub fn is_probe(&self) -> bool {
         match self {
-            Self::Timeout { .. } | Self::Gone { .. } | Self::Io(_) => true,
+            Self::Timeout { .. } | Self::Aborted { .. } | Self::Io(_) => true,
             Self::Tls(error) => is_not_tls(error),
             _ => false,
         }
@@ -99,18 +99,18 @@ impl<G: Greeter> Handshake<'_, G> {
         let first = match tls.settings.handshake_first {
             HandshakeFirst::Never => None,
             HandshakeFirst::Always => Some(Vec::new()),
-            HandshakeFirst::Auto(wait_ms) => self.peek(Duration::from_millis(wait_ms)).await?,
+            HandshakeFirst::Auto(wait_ms) => self.read_first_bytes(Duration::from_millis(wait_ms)).await?,
         };
         if let Some(hello) = first {
-            return self.secure(tls, &hello, None).await;
+            return self.rate_limited_tls_handshake(tls, &hello, None).await;
         }
         let state = self.greet(tls).await?;
         if !self.security.allow_non_tls {
-            return self.secure(tls, &[], Some(state)).await;
+            return self.rate_limited_tls_handshake(tls, &[], Some(state)).await;
         }
-        match self.peek(tls.timeout()).await? {
+        match self.read_first_bytes(tls.timeout()).await? {
             Some(hello) if hello.first() == Some(&TLS_HANDSHAKE) => {
-                self.secure(tls, &hello, Some(state)).await
+                self.rate_limited_tls_handshake(tls, &hello, Some(state)).await
             }
             clear => Ok(Secured::plain(clear.unwrap_or_default(), Some(state))),
         }
@@ -122,13 +122,13 @@ impl<G: Greeter> Handshake<'_, G> {
         websocket: &WebsocketSecurity,
     ) -> Result<Secured<G::State>, HandshakeError> {
         let mut secured = match tls {
-            Some(tls) => self.shake(tls, &[], None).await?,
+            Some(tls) => self.tls_handshake(tls, &[], None).await?,
             None => Secured::plain(Vec::new(), None),
         };
         let mut layers = secured.layers.take().unwrap_or_default();
         let request = std::mem::take(&mut secured.early);
         let upgraded = upgrade(self.stream, &mut layers, request, websocket);
-        secured.ws = Some(in_time("WebSocket upgrade", websocket.timeout, upgraded).await?);
+        secured.ws = Some(with_timeout("WebSocket upgrade", websocket.timeout, upgraded).await?);
         secured.layers = Some(layers);
         Ok(secured)
     }
@@ -136,17 +136,17 @@ impl<G: Greeter> Handshake<'_, G> {
     async fn greet(&mut self, tls: &ServerTls) -> Result<G::State, HandshakeError> {
         let (greeting, state) = self.greeter.greet(self.peer, self.local);
         let written = async { Ok(self.stream.write_all(&greeting).await?) };
-        in_time("greeting", tls.timeout(), written).await?;
+        with_timeout("greeting", tls.timeout(), written).await?;
         Ok(state)
     }
 
     /// Reads the client's first bytes, or returns `None` if none arrive within `wait`.
-    async fn peek(&mut self, wait: Duration) -> Result<Option<Vec<u8>>, HandshakeError> {
+    async fn read_first_bytes(&mut self, wait: Duration) -> Result<Option<Vec<u8>>, HandshakeError> {
         let mut bytes = vec![0; READ_BYTES];
         match tokio::time::timeout(wait, self.stream.read(&mut bytes)).await {
             Err(_) => Ok(None),
             Ok(read) => match read? {
-                0 => Err(HandshakeError::Gone { stage: "connection" }),
+                0 => Err(HandshakeError::Aborted { stage: "connection" }),
                 len => {
                     bytes.truncate(len);
                     Ok(Some(bytes))
@@ -156,7 +156,7 @@ impl<G: Greeter> Handshake<'_, G> {
     }
 
     /// Runs the TLS handshake if the rate limit allows it.
-    async fn secure(
+    async fn rate_limited_tls_handshake(
         &mut self,
         tls: &ServerTls,
         hello: &[u8],
@@ -167,10 +167,10 @@ impl<G: Greeter> Handshake<'_, G> {
             let _ = self.stream.try_write(&self.greeter.throttled());
             return Err(HandshakeError::Throttled);
         }
-        self.shake(tls, hello, state).await
+        self.tls_handshake(tls, hello, state).await
     }
 
-    async fn shake(
+    async fn tls_handshake(
         &mut self,
         tls: &ServerTls,
         hello: &[u8],
@@ -179,12 +179,12 @@ impl<G: Greeter> Handshake<'_, G> {
         let connection =
             ServerConnection::new(tls.config.clone()).map_err(|e| HandshakeError::Tls(e.into()))?;
         let mut layers = Box::new(Layers::with_tls(connection));
-        let shaken = shake(self.stream, &mut layers, hello);
-        let early = in_time("TLS handshake", tls.timeout(), shaken).await?;
+        let handshake = drive_tls_handshake(self.stream, &mut layers, hello);
+        let early = with_timeout("TLS handshake", tls.timeout(), handshake).await?;
         if layers.tls().is_some_and(|connection| !tls.is_pinned(connection)) {
             return Err(HandshakeError::NotPinned);
         }
-        let info = layers.tls().map(TlsInfo::of);
+        let info = layers.tls().map(TlsInfo::from_connection);
         Ok(Secured {
             layers: Some(layers),
             tls: info,
@@ -196,16 +196,20 @@ impl<G: Greeter> Handshake<'_, G> {
 }
 
 /// Drives the TLS handshake, and returns any protocol bytes that arrived with its last records.
-async fn shake(stream: &mut TcpStream, layers: &mut Layers, hello: &[u8]) -> Result<Vec<u8>, HandshakeError> {
+async fn drive_tls_handshake(
+    stream: &mut TcpStream,
+    layers: &mut Layers,
+    hello: &[u8],
+) -> Result<Vec<u8>, HandshakeError> {
     const STAGE: &str = "TLS handshake";
     let mut early = Vec::new();
-    exchange(stream, layers, hello, &mut early, STAGE).await?;
+    decode_and_respond(stream, layers, hello, &mut early, STAGE).await?;
     let mut raw = vec![0; READ_BYTES];
     while layers.is_handshaking() {
         let len = stream.read(&mut raw).await?;
-        exchange(stream, layers, &raw[..len], &mut early, STAGE).await?;
+        decode_and_respond(stream, layers, &raw[..len], &mut early, STAGE).await?;
         if len == 0 {
-            return Err(HandshakeError::Gone { stage: STAGE });
+            return Err(HandshakeError::Aborted { stage: STAGE });
         }
     }
     Ok(early)
@@ -226,13 +230,13 @@ async fn upgrade(
         // Only a newline can complete a request, so a client that sends single bytes does not trigger a parse for each.
         let is_new_line =
             request[parsed_bytes..].contains(&b'\n') || request.len() >= upgrade::MAX_REQUEST_BYTES;
-        let judged = if is_new_line {
+        let parsed = if is_new_line {
             upgrade::parse(&request, over_tls, &websocket.rules)
         } else {
             Ok(None)
         };
         parsed_bytes = request.len();
-        match judged {
+        match parsed {
             Ok(None) => {}
             Ok(Some(accepted)) => {
                 send(stream, layers, &accepted.response).await?;
@@ -245,15 +249,15 @@ async fn upgrade(
             }
         }
         let len = stream.read(&mut raw).await?;
-        let decoded = exchange(stream, layers, &raw[..len], &mut request, STAGE).await?;
+        let decoded = decode_and_respond(stream, layers, &raw[..len], &mut request, STAGE).await?;
         if len == 0 || decoded == Decoded::Closed {
-            return Err(HandshakeError::Gone { stage: STAGE });
+            return Err(HandshakeError::Aborted { stage: STAGE });
         }
     }
 }
 
 /// Decodes `raw` and sends the layers' response, including the alert if decoding fails.
-async fn exchange(
+async fn decode_and_respond(
     stream: &mut TcpStream,
     layers: &mut Layers,
     raw: &[u8],
@@ -266,7 +270,7 @@ async fn exchange(
             stream
                 .write_all(&wire)
                 .await
-                .map_err(|_| HandshakeError::Gone { stage })?;
+                .map_err(|_| HandshakeError::Aborted { stage })?;
             Ok(decoded)
         }
         Err(error) => {
@@ -290,7 +294,7 @@ async fn send(stream: &mut TcpStream, layers: &mut Layers, plain: &[u8]) -> Resu
     Ok(stream.write_all(&wire).await?)
 }
 
-async fn in_time<T>(
+async fn with_timeout<T>(
     stage: &'static str,
     limit: Duration,
     work: impl Future<Output = Result<T, HandshakeError>>,

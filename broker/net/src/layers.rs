@@ -112,9 +112,9 @@ impl Layers {
             (Some(tls), Some(ws)) => {
                 let mut framed = std::mem::take(&mut self.backlog);
                 self.tls_ended |= decrypt(tls, raw, &mut framed, wire)?;
-                let mut answers = Vec::new();
-                let decoded = unframe(ws, &framed, &mut self.backlog, plain, &mut answers);
-                encrypt(tls, &answers, wire)?;
+                let mut responses = Vec::new();
+                let decoded = unframe(ws, &framed, &mut self.backlog, plain, &mut responses);
+                encrypt(tls, &responses, wire)?;
                 let decoded = decoded?;
                 if decoded != Decoded::Open {
                     return Ok(decoded);

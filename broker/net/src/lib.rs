@@ -17,7 +17,7 @@ pub mod transport;
 pub mod upgrade;
 pub mod ws;
 
-pub use accept::{Accepted, Greeter, HandshakeFailure, Place};
+pub use accept::{Accepted, Greeter, HandshakeFailure, SocketPermit};
 pub use layers::{Decoded, LayerError, Layers};
 pub use linger::linger;
 pub use listener::Listener;

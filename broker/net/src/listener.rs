@@ -17,7 +17,7 @@ const BACKLOG: i32 = 4096;
 pub struct Listener {
     pub(crate) socket: TcpListener,
     local_addr: SocketAddr,
-    pub(crate) places: Arc<Semaphore>,
+    pub(crate) permits: Arc<Semaphore>,
     /// A second socket whose connections skip TLS.
     pub(crate) plaintext: Option<(TcpListener, SocketAddr)>,
 }
@@ -47,7 +47,7 @@ impl Listener {
         Ok(Self {
             socket,
             local_addr: SocketAddr::new(wanted.ip(), port),
-            places: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+            permits: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
             plaintext: None,
         })
     }
@@ -76,9 +76,9 @@ impl Listener {
 
     /// Limits open sockets to the number of `permits`, which other listeners may share. The default is unlimited.
     #[must_use]
-    pub fn within(self, places: &Arc<Semaphore>) -> Self {
+    pub fn with_limit(self, permits: &Arc<Semaphore>) -> Self {
         Self {
-            places: Arc::clone(places),
+            permits: Arc::clone(permits),
             ..self
         }
     }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn all_addresses_include_ipv6_where_there_is_any() {
+    fn wildcard_address_accepts_ipv6_if_available() {
         let listener = Listener::bind(&addr("0.0.0.0")).unwrap();
         let port = listener.local_addr().port();
         assert_eq!(listener.local_addr().ip().to_string(), "0.0.0.0");

@@ -78,13 +78,13 @@ impl Pipe {
 
     /// Writes what fits, like a nonblocking socket. After the other end has closed, everything fits and is discarded.
     pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let room = CAPACITY.saturating_sub(self.written_by(self.side).bytes.len());
-        if room == 0 {
+        let free = CAPACITY.saturating_sub(self.written_by(self.side).bytes.len());
+        if free == 0 {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let mut written = 0;
         for slice in slices {
-            let part = &slice[..slice.len().min(room - written)];
+            let part = &slice[..slice.len().min(free - written)];
             self.write(part);
             written += part.len();
         }

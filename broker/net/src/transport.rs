@@ -8,14 +8,14 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::accept::Place;
+use crate::accept::SocketPermit;
 use crate::layers::{Decoded, LayerError, Layers};
 use crate::pipe::Pipe;
 
 /// Maximum plaintext passed to the layers in one call.
-const WRAP_BYTES: usize = 16 << 10;
+const ENCODE_STEP_BYTES: usize = 16 << 10;
 /// Encoding pauses while this many encoded bytes wait for the socket.
-const WIRE_BYTES: usize = 64 << 10;
+const MAX_WIRE_BYTES: usize = 64 << 10;
 
 /// A socket registered with this thread's runtime.
 pub struct Transport {
@@ -23,19 +23,19 @@ pub struct Transport {
     stream: Option<TcpStream>,
     /// Replaces the socket for a client in this process.
     pipe: Option<Pipe>,
-    wrapped: Option<Box<Wrapped>>,
+    layered: Option<Box<Layered>>,
     /// Declared after the socket, so that it is released only once the socket is closed.
-    place: Option<Place>,
-    is_unprompted: bool,
+    permit: Option<SocketPermit>,
+    bypasses_readiness: bool,
 }
 
 /// TLS and WebSocket layers, with their encoded output that is not yet written.
-struct Wrapped {
+struct Layered {
     layers: Box<Layers>,
     wire: Vec<u8>,
     written: usize,
     /// The layers hold undecoded input, which must be drained before the next socket read.
-    more: bool,
+    has_backlog: bool,
 }
 
 impl Transport {
@@ -46,44 +46,44 @@ impl Transport {
     pub fn new(
         stream: std::net::TcpStream,
         layers: Option<Box<Layers>>,
-        place: Option<Place>,
+        permit: Option<SocketPermit>,
     ) -> io::Result<Self> {
-        let wrapped = layers.map(|layers| {
-            Box::new(Wrapped {
+        let layered = layers.map(|layers| {
+            Box::new(Layered {
                 layers,
                 wire: Vec::new(),
                 written: 0,
-                more: false,
+                has_backlog: false,
             })
         });
         Ok(Self {
             stream: Some(TcpStream::from_std(stream)?),
             pipe: None,
-            wrapped,
-            place,
-            is_unprompted: false,
+            layered,
+            permit,
+            bypasses_readiness: false,
         })
     }
 
-    pub fn of_pipe(pipe: Pipe) -> Self {
+    pub fn from_pipe(pipe: Pipe) -> Self {
         Self {
             stream: None,
             pipe: Some(pipe),
-            wrapped: None,
-            place: None,
-            is_unprompted: false,
+            layered: None,
+            permit: None,
+            bypasses_readiness: false,
         }
     }
 
     /// Whether TLS or WebSocket is in use. If so, read with [`Transport::poll_read_layered`].
-    pub fn is_wrapped(&self) -> bool {
-        self.wrapped.is_some()
+    pub fn is_layered(&self) -> bool {
+        self.layered.is_some()
     }
 
     /// Makes reads go straight to the socket, for the final drain. They see data whose readiness the runtime has not reported
     /// yet, and register no waker.
-    pub fn read_unprompted(&mut self) {
-        self.is_unprompted = true;
+    pub fn bypass_readiness(&mut self) {
+        self.bypasses_readiness = true;
     }
 
     /// Reads into `buffer`. Returns 0 at end of input.
@@ -96,7 +96,7 @@ impl Transport {
             buffer[..read.len()].copy_from_slice(&read);
             return Poll::Ready(Ok(read.len()));
         }
-        if self.is_unprompted {
+        if self.bypasses_readiness {
             return match (&*SockRef::from(&*open(&mut self.stream)?)).read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
                 read => Poll::Ready(read),
@@ -141,19 +141,19 @@ impl Transport {
     ///
     /// # Errors
     /// Socket errors, or invalid TLS or WebSocket input.
-    pub fn poll_read_wrapped(
+    pub fn poll_read_layered(
         &mut self,
         cx: &mut Context<'_>,
         scratch: &mut [u8],
         plain: &mut Vec<u8>,
     ) -> Poll<io::Result<Decoded>> {
-        let more = self.wrapped.as_ref().is_some_and(|wrapped| wrapped.more);
+        let more = self.layered.as_ref().is_some_and(|layered| layered.has_backlog);
         let count = if more {
             0
         } else {
             ready!(self.poll_read(cx, scratch))?
         };
-        let Some(wrapped) = &mut self.wrapped else {
+        let Some(layered) = &mut self.layered else {
             plain.extend_from_slice(&scratch[..count]);
             return Poll::Ready(Ok(if count == 0 {
                 Decoded::Closed
@@ -164,8 +164,8 @@ impl Transport {
         if count == 0 && !more {
             return Poll::Ready(Ok(Decoded::Closed));
         }
-        let decoded = wrapped.layers.decode(&scratch[..count], plain, &mut wrapped.wire);
-        wrapped.more = matches!(decoded, Ok(Decoded::More));
+        let decoded = layered.layers.decode(&scratch[..count], plain, &mut layered.wire);
+        layered.has_backlog = matches!(decoded, Ok(Decoded::More));
         Poll::Ready(decoded.map_err(invalid))
     }
 
@@ -196,7 +196,7 @@ impl Transport {
     /// # Errors
     /// `WouldBlock` if nothing can be written now, or another socket error.
     pub fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let Some(wrapped) = &mut self.wrapped else {
+        let Some(layered) = &mut self.layered else {
             return match &self.pipe {
                 Some(pipe) => pipe.try_write(slices),
                 None => open(&mut self.stream)?.try_write_vectored(slices),
@@ -204,11 +204,11 @@ impl Transport {
         };
         let mut taken = 0;
         for slice in slices {
-            for part in slice.chunks(WRAP_BYTES) {
-                if wrapped.wire.len() - wrapped.written >= WIRE_BYTES {
+            for part in slice.chunks(ENCODE_STEP_BYTES) {
+                if layered.wire.len() - layered.written >= MAX_WIRE_BYTES {
                     break;
                 }
-                wrapped.layers.encode(part, &mut wrapped.wire).map_err(invalid)?;
+                layered.layers.encode(part, &mut layered.wire).map_err(invalid)?;
                 taken += part.len();
             }
         }
@@ -221,16 +221,16 @@ impl Transport {
 
     /// Whether encoded bytes are waiting for the socket.
     pub fn has_wire_bytes(&self) -> bool {
-        self.wrapped
+        self.layered
             .as_ref()
-            .is_some_and(|wrapped| wrapped.written < wrapped.wire.len())
+            .is_some_and(|layered| layered.written < layered.wire.len())
     }
 
     /// Whether the encoded bytes waiting for the socket exceed the limit.
-    pub fn has_much_wire(&self) -> bool {
-        self.wrapped
+    pub fn is_wire_buffer_full(&self) -> bool {
+        self.layered
             .as_ref()
-            .is_some_and(|wrapped| wrapped.wire.len() - wrapped.written > WIRE_BYTES)
+            .is_some_and(|layered| layered.wire.len() - layered.written > MAX_WIRE_BYTES)
     }
 
     /// Writes the encoded bytes to the socket.
@@ -238,17 +238,17 @@ impl Transport {
     /// # Errors
     /// `WouldBlock` if some remain, or another socket error.
     pub fn flush_wire(&mut self) -> io::Result<()> {
-        let Some(wrapped) = &mut self.wrapped else {
+        let Some(layered) = &mut self.layered else {
             return Ok(());
         };
-        while wrapped.written < wrapped.wire.len() {
-            wrapped.written += open(&mut self.stream)?.try_write(&wrapped.wire[wrapped.written..])?;
+        while layered.written < layered.wire.len() {
+            layered.written += open(&mut self.stream)?.try_write(&layered.wire[layered.written..])?;
         }
-        wrapped.written = 0;
-        if wrapped.wire.capacity() > 2 * WRAP_BYTES {
-            wrapped.wire = Vec::new();
+        layered.written = 0;
+        if layered.wire.capacity() > 2 * ENCODE_STEP_BYTES {
+            layered.wire = Vec::new();
         } else {
-            wrapped.wire.clear();
+            layered.wire.clear();
         }
         Ok(())
     }
@@ -256,15 +256,15 @@ impl Transport {
     /// Sends the WebSocket close frame (with `code` and `reason`) and TLS `close_notify` without blocking. Returns the socket
     /// and its permit, so that the caller can [`linger`](crate::linger) if the peer may still be sending. Dropping the socket
     /// closes it.
-    pub fn close(&mut self, code: u16, reason: &str) -> Option<(TcpStream, Option<Place>)> {
-        if let Some(wrapped) = &mut self.wrapped {
-            wrapped.layers.close(code, reason, &mut wrapped.wire);
+    pub fn close(&mut self, code: u16, reason: &str) -> Option<(TcpStream, Option<SocketPermit>)> {
+        if let Some(layered) = &mut self.layered {
+            layered.layers.close(code, reason, &mut layered.wire);
             // Best effort: the connection is closed either way.
             let _ = self.flush_wire();
         }
-        self.wrapped = None;
+        self.layered = None;
         self.pipe = None;
-        Some((self.stream.take()?, self.place.take()))
+        Some((self.stream.take()?, self.permit.take()))
     }
 }
 

@@ -13,16 +13,16 @@ use mainstem_net::tls::PeerCertificate;
 use rustls::{ClientConfig, HandshakeKind};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-fn secured(config: &TlsConfig) -> Server {
+fn tls_server(config: &TlsConfig) -> Server {
     Server::start(Security::with_tls(config, false).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn verify_wants_a_certificate_of_the_authority() {
+async fn verify_requires_a_certificate_issued_by_the_ca() {
     let authority = Authority::new();
-    let stranger = Authority::new();
+    let untrusted_ca = Authority::new();
     let ca_file = Some(authority.ca_file.clone());
-    let mut server = secured(&TlsConfig {
+    let mut server = tls_server(&TlsConfig {
         verify: true,
         ca_file,
         ..authority.server_first()
@@ -33,7 +33,7 @@ async fn verify_wants_a_certificate_of_the_authority() {
         email: Some("bob@example.com"),
     };
 
-    let (certificate, _, key) = stranger.issue(&names);
+    let (certificate, _, key) = untrusted_ca.issue(&names);
     for identity in [None, Some((certificate, key))] {
         let config = authority.client(rustls::ALL_VERSIONS, identity);
         // In TLS 1.3, the client learns of the rejection only after its side of the handshake completes.
@@ -59,9 +59,9 @@ async fn verify_wants_a_certificate_of_the_authority() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_verify_no_certificate_is_asked_for() {
+async fn without_verify_no_certificate_is_requested() {
     let authority = Authority::new();
-    let mut server = secured(&TlsConfig {
+    let mut server = tls_server(&TlsConfig {
         ca_file: Some(authority.ca_file.clone()),
         ..authority.server_first()
     });
@@ -76,7 +76,7 @@ async fn without_verify_no_certificate_is_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_pinned_keys_pass_where_there_are_pins() {
+async fn pins_reject_all_other_keys() {
     let authority = Authority::new();
     let verified = TlsConfig {
         verify: true,
@@ -90,7 +90,7 @@ async fn only_pinned_keys_pass_where_there_are_pins() {
     });
     let config = authority.client(rustls::ALL_VERSIONS, Some((certificate, key)));
 
-    let mut server = secured(&TlsConfig {
+    let mut server = tls_server(&TlsConfig {
         pinned_certs: vec!["0".repeat(64)],
         ..verified.clone()
     });
@@ -132,12 +132,12 @@ async fn handshakes(server: &mut Server, client: Arc<ClientConfig>) -> Vec<Hands
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_is_shown_and_checked_each_time() {
+async fn client_verification_disables_session_resumption() {
     use HandshakeKind::{Full, Resumed};
     let authority = Authority::new();
     let ca_file = Some(authority.ca_file.clone());
-    let mut open = secured(&authority.server_first());
-    let mut verified = secured(&TlsConfig {
+    let mut open = tls_server(&authority.server_first());
+    let mut verified = tls_server(&TlsConfig {
         verify: true,
         ca_file,
         ..authority.server_first()

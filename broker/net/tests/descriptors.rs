@@ -5,7 +5,6 @@ mod common;
 
 use std::fs::File;
 use std::io::Write;
-use std::sync::Mutex;
 
 use common::Server;
 use mainstem_net::Security;
@@ -29,13 +28,13 @@ impl Write for Lines {
 async fn running_out_of_descriptors_is_survived() {
     let (lines, mut logged) = mpsc::channel(1024);
     tracing_subscriber::fmt()
-        .with_writer(Mutex::new(Lines(lines)))
+        .with_writer(std::sync::Mutex::new(Lines(lines)))
         .init();
     let mut server = Server::start(Security::default());
     let client = tokio::net::TcpSocket::new_v4().unwrap();
-    let mut hoard = Vec::new();
+    let mut open_files = Vec::new();
     while let Ok(file) = File::open("/dev/null") {
-        hoard.push(file);
+        open_files.push(file);
     }
     let client = client.connect(server.addr).await.unwrap();
     let line = logged.recv().await.unwrap();
@@ -44,6 +43,6 @@ async fn running_out_of_descriptors_is_survived() {
         "{line}"
     );
     assert!(server.accepted.try_recv().is_err());
-    drop(hoard);
+    drop(open_files);
     assert_eq!(server.next().await.peer, client.local_addr().unwrap());
 }

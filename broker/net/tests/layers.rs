@@ -83,7 +83,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn tls_and_websocket_carry_any_bytes_cut_anywhere(
+    fn tls_and_websocket_round_trip_with_any_split(
         message in (any::<u8>(), 0usize..200_000).prop_map(|(byte, len)| vec![byte; len]),
         answer in proptest::collection::vec(any::<u8>(), 0..100_000),
         cuts in proptest::collection::vec(any::<prop::sample::Index>(), 0..8),
@@ -115,7 +115,7 @@ proptest! {
 }
 
 #[test]
-fn a_long_message_comes_in_bounded_parts() {
+fn large_deflated_message_is_decoded_in_bounded_steps() {
     let (mut client, mut layers) = connected();
     layers.start_websocket(WsOptions {
         deflate: true,
@@ -147,7 +147,7 @@ fn a_long_message_comes_in_bounded_parts() {
 }
 
 #[test]
-fn good_byes_go_through_all_layers() {
+fn close_sends_a_close_frame_and_close_notify() {
     let (mut client, mut layers) = connected();
     layers.start_websocket(WsOptions::default());
     let mut wire = Vec::new();

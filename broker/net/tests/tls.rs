@@ -12,7 +12,7 @@ use mainstem_net::tls::server_config;
 use mainstem_net::{Decoded, Security};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-fn secured(config: &TlsConfig) -> Server {
+fn tls_server(config: &TlsConfig) -> Server {
     Server::start(Security::with_tls(config, false).unwrap())
 }
 
@@ -27,9 +27,9 @@ async fn a_plain_connection_is_handed_over_without_a_greeting() {
     assert!(accepted.stream.nodelay().unwrap());
     let echoing = tokio::spawn(echo(accepted));
     client.write_all(b"PING\r\n").await.unwrap();
-    let mut answer = [0; 6];
-    client.read_exact(&mut answer).await.unwrap();
-    assert_eq!(&answer, b"PING\r\n");
+    let mut response = [0; 6];
+    client.read_exact(&mut response).await.unwrap();
+    assert_eq!(&response, b"PING\r\n");
     drop(client);
     assert_eq!(echoing.await.unwrap(), Decoded::Open);
 }
@@ -37,7 +37,7 @@ async fn a_plain_connection_is_handed_over_without_a_greeting() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_starts_after_the_greeting_and_carries_any_bytes() {
     let authority = Authority::new();
-    let mut server = secured(&authority.server());
+    let mut server = tls_server(&authority.server());
     for (version, name) in [(&rustls::version::TLS12, "1.2"), (&rustls::version::TLS13, "1.3")] {
         let mut stream = server.connect().await;
         read_greeting(&mut stream).await;
@@ -78,7 +78,7 @@ async fn tls_starts_after_the_greeting_and_carries_any_bytes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_that_come_with_the_end_of_the_handshake_are_kept() {
     let authority = Authority::new();
-    let mut server = secured(&authority.server_first());
+    let mut server = tls_server(&authority.server_first());
     let mut client = handshake(server.connect().await, authority.anonymous())
         .await
         .unwrap();
@@ -86,9 +86,9 @@ async fn bytes_that_come_with_the_end_of_the_handshake_are_kept() {
     let accepted = server.next().await;
     assert_eq!(accepted.state, None, "no greeting before TLS");
     tokio::spawn(echo(accepted));
-    let mut answer = [0; 12];
-    client.read_exact(&mut answer).await.unwrap();
-    assert_eq!(&answer, b"CONNECT {}\r\n");
+    let mut response = [0; 12];
+    client.read_exact(&mut response).await.unwrap();
+    assert_eq!(&response, b"CONNECT {}\r\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,13 +98,13 @@ async fn handshake_first_auto_waits_for_a_hello_and_falls_back_to_the_greeting()
         handshake_first: HandshakeFirst::Auto(wait_ms),
         ..authority.server()
     };
-    let mut server = secured(&auto(60_000));
+    let mut server = tls_server(&auto(60_000));
     handshake(server.connect().await, authority.anonymous())
         .await
         .unwrap();
     assert_eq!(server.next().await.state, None);
 
-    let mut server = secured(&auto(1));
+    let mut server = tls_server(&auto(1));
     let mut stream = server.connect().await;
     read_greeting(&mut stream).await;
     handshake(stream, authority.anonymous()).await.unwrap();
@@ -112,7 +112,7 @@ async fn handshake_first_auto_waits_for_a_hello_and_falls_back_to_the_greeting()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_clear_text_is_allowed_the_first_byte_decides() {
+async fn allow_non_tls_detects_tls_by_the_first_byte() {
     let authority = Authority::new();
     let mut server = Server::start(Security::with_tls(&authority.server(), true).unwrap());
     let mut stream = server.connect().await;
@@ -134,7 +134,7 @@ async fn where_clear_text_is_allowed_the_first_byte_decides() {
 #[tokio::test(flavor = "multi_thread")]
 async fn versions_below_the_minimum_are_refused() {
     let authority = Authority::new();
-    let mut server = secured(&TlsConfig {
+    let mut server = tls_server(&TlsConfig {
         min_version: Some("1.3".into()),
         ..authority.server_first()
     });
@@ -146,7 +146,7 @@ async fn versions_below_the_minimum_are_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reload_serves_new_connections_with_the_new_certificate() {
     let (before, after) = (Authority::new(), Authority::new());
-    let mut server = secured(&before.server_first());
+    let mut server = tls_server(&before.server_first());
     let mut old = handshake(server.connect().await, before.anonymous())
         .await
         .unwrap();
@@ -167,9 +167,9 @@ async fn a_reload_serves_new_connections_with_the_new_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_handshakes_time_out_and_hold_nobody_up() {
+async fn slow_handshakes_time_out_without_blocking_others() {
     let authority = Authority::new();
-    let mut server = secured(&TlsConfig {
+    let mut server = tls_server(&TlsConfig {
         // Long enough for the one real handshake, even on a busy machine.
         timeout_ms: 5000,
         ..authority.server()
@@ -201,9 +201,9 @@ async fn slow_handshakes_time_out_and_hold_nobody_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_tls_is_closed_without_a_word() {
+async fn non_tls_client_is_closed_without_an_alert() {
     let authority = Authority::new();
-    let mut server = secured(&authority.server());
+    let mut server = tls_server(&authority.server());
     let mut client = server.connect().await;
     read_greeting(&mut client).await;
     client
@@ -225,21 +225,21 @@ async fn what_is_not_tls_is_closed_without_a_word() {
     drop(client);
     assert!(matches!(
         server.failures.recv().await,
-        Some(HandshakeError::Gone { .. })
+        Some(HandshakeError::Aborted { .. })
     ));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn handshakes_over_the_rate_are_told_so() {
+async fn rate_limited_handshakes_get_an_error() {
     let authority = Authority::new();
     let security = Security::with_tls(&authority.server(), false).unwrap();
     let mut server = Server::start(Security {
         max_connections_per_second: Some(0),
         ..security
     });
-    let mut answer = Vec::new();
-    server.connect().await.read_to_end(&mut answer).await.unwrap();
-    assert_eq!(answer, [GREETING, THROTTLED].concat());
+    let mut response = Vec::new();
+    server.connect().await.read_to_end(&mut response).await.unwrap();
+    assert_eq!(response, [GREETING, THROTTLED].concat());
     assert!(matches!(
         server.failures.recv().await,
         Some(HandshakeError::Throttled)
@@ -249,7 +249,7 @@ async fn handshakes_over_the_rate_are_told_so() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shutdown_closes_the_port_and_running_handshakes() {
     let authority = Authority::new();
-    let server = secured(&authority.server());
+    let server = tls_server(&authority.server());
     let mut half_done = server.connect().await;
     read_greeting(&mut half_done).await;
     server.stop.send(()).unwrap();
@@ -259,11 +259,11 @@ async fn a_shutdown_closes_the_port_and_running_handshakes() {
 }
 
 #[test]
-fn keys_of_all_usual_curves_are_taken() {
-    let folder = tempfile::tempdir().unwrap();
+fn keys_of_all_common_curves_are_accepted() {
+    let dir = tempfile::tempdir().unwrap();
     let settings = TlsConfig {
-        cert_file: folder.path().join("cert.pem"),
-        key_file: folder.path().join("key.pem"),
+        cert_file: dir.path().join("cert.pem"),
+        key_file: dir.path().join("key.pem"),
         ..TlsConfig::default()
     };
     for algorithm in [
@@ -281,7 +281,7 @@ fn keys_of_all_usual_curves_are_taken() {
 }
 
 #[test]
-fn unusable_files_are_named() {
+fn errors_name_the_unusable_file() {
     let (one, other) = (Authority::new(), Authority::new());
     let good = one.server();
     let missing = one.dir.path().join("missing.pem");
@@ -297,9 +297,9 @@ fn unusable_files_are_named() {
         "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n",
     )
     .unwrap();
-    let turned = one.dir.path().join("turned.pem");
+    let reversed_chain = one.dir.path().join("turned.pem");
     let chain = [&one.ca_file, &good.cert_file].map(|file| std::fs::read_to_string(file).unwrap());
-    std::fs::write(&turned, chain.concat()).unwrap();
+    std::fs::write(&reversed_chain, chain.concat()).unwrap();
     let broken = [
         (
             TlsConfig {
@@ -311,7 +311,7 @@ fn unusable_files_are_named() {
         ),
         (
             TlsConfig {
-                cert_file: turned,
+                cert_file: reversed_chain,
                 ..good.clone()
             },
             "wrong order",

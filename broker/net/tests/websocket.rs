@@ -148,10 +148,10 @@ async fn refusals_are_answered_and_reported() {
     for (request, status_line) in cases {
         let mut client = server.connect().await;
         client.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // A close with unread input may reset the connection.
-        let _ = client.read_to_end(&mut answer).await;
-        assert!(String::from_utf8_lossy(&answer).starts_with(status_line));
+        let _ = client.read_to_end(&mut response).await;
+        assert!(String::from_utf8_lossy(&response).starts_with(status_line));
         let failure = server.failures.recv().await.unwrap();
         assert!(matches!(failure, HandshakeError::Upgrade(_)), "{failure}");
     }
@@ -165,7 +165,7 @@ async fn refusals_are_answered_and_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_that_drips_is_read_and_one_that_stops_times_out() {
+async fn bytewise_upgrade_succeeds_and_stalled_upgrade_times_out() {
     let mut server = start(&config());
     let mut client = server.connect().await;
     client.set_nodelay(true).unwrap();
@@ -175,9 +175,9 @@ async fn an_upgrade_that_drips_is_read_and_one_that_stops_times_out() {
     assert!(read_head(&mut client).await.starts_with("HTTP/1.1 101 "));
     server.next().await;
 
-    let mut impatient = Security::with_websocket(&config()).unwrap();
-    impatient.websocket.as_mut().unwrap().timeout = Duration::from_millis(20);
-    let mut server = Server::start(impatient);
+    let mut short_timeout = Security::with_websocket(&config()).unwrap();
+    short_timeout.websocket.as_mut().unwrap().timeout = Duration::from_millis(20);
+    let mut server = Server::start(short_timeout);
     let mut client = server.connect().await;
     client.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
     assert_eq!(client.read(&mut [0]).await.unwrap(), 0);

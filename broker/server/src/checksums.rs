@@ -24,13 +24,13 @@ mod tests {
     use super::extend;
 
     #[test]
-    fn parts_add_up() {
-        let whole = b"123456789";
+    fn incremental_checksum_matches_the_check_value() {
+        let input = b"123456789";
         // SAFETY: both ranges lie within one array, and the null pointer has length 0.
         let checksum = unsafe {
-            let begun = extend(0, whole.as_ptr(), 4);
-            let begun = extend(begun, std::ptr::null(), 0);
-            extend(begun, whole[4..].as_ptr(), 5)
+            let partial = extend(0, input.as_ptr(), 4);
+            let partial = extend(partial, std::ptr::null(), 0);
+            extend(partial, input[4..].as_ptr(), 5)
         };
         assert_eq!(checksum, 0xe306_9283);
     }

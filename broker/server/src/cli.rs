@@ -60,29 +60,29 @@ pub enum Mode {
 pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
     let matches = match command().try_get_matches_from(args) {
         Ok(matches) => matches,
-        Err(error) if error.use_stderr() => return Err(wrong(&error)),
+        Err(error) if error.use_stderr() => return Err(usage_error(&error)),
         Err(help) => return Ok(Action::Print(help.render().to_string())),
     };
     match matches.subcommand() {
         Some(("serve", matches)) => serve(matches).map(Action::Serve),
         Some(("bench", matches)) => read(matches).map(|args| Action::Bench(Box::new(args))),
-        Some(("stream", matches)) => of_client(matches, client::Command::Stream),
-        Some(("kv", matches)) => of_client(matches, client::Command::Kv),
-        Some(("cluster", matches)) => of_client(matches, client::Command::Cluster),
-        Some(("backup", matches)) => of_client(matches, client::Command::Backup),
-        Some(("restore", matches)) => of_client(matches, client::Command::Restore),
-        Some(("mqtt", matches)) => of_client(matches, client::Command::Mqtt),
-        Some(("trace", matches)) => of_client(matches, |args: Trace| client::Command::Mqtt(args.into())),
-        Some(("queue", matches)) => of_client(matches, client::Command::Queue),
-        Some(("exchange", matches)) => of_client(matches, client::Command::Exchange),
-        Some(("policy", matches)) => of_client(matches, client::Command::Policy),
-        Some(("definitions", matches)) => of_client(matches, client::Command::Definitions),
-        Some(("bridge", matches)) => of_client(matches, client::Command::Bridge),
-        Some(("kafka", matches)) => of_client(matches, client::Command::Kafka),
-        Some(("pub", matches)) => of_client(matches, client::Command::Pub),
-        Some(("sub", matches)) => of_client(matches, client::Command::Sub),
-        Some(("migrate", matches)) => of_client(matches, client::Command::Migrate),
-        Some(("topic", matches)) => of_client(matches, client::Command::Topic),
+        Some(("stream", matches)) => client_action(matches, client::Command::Stream),
+        Some(("kv", matches)) => client_action(matches, client::Command::Kv),
+        Some(("cluster", matches)) => client_action(matches, client::Command::Cluster),
+        Some(("backup", matches)) => client_action(matches, client::Command::Backup),
+        Some(("restore", matches)) => client_action(matches, client::Command::Restore),
+        Some(("mqtt", matches)) => client_action(matches, client::Command::Mqtt),
+        Some(("trace", matches)) => client_action(matches, |args: Trace| client::Command::Mqtt(args.into())),
+        Some(("queue", matches)) => client_action(matches, client::Command::Queue),
+        Some(("exchange", matches)) => client_action(matches, client::Command::Exchange),
+        Some(("policy", matches)) => client_action(matches, client::Command::Policy),
+        Some(("definitions", matches)) => client_action(matches, client::Command::Definitions),
+        Some(("bridge", matches)) => client_action(matches, client::Command::Bridge),
+        Some(("kafka", matches)) => client_action(matches, client::Command::Kafka),
+        Some(("pub", matches)) => client_action(matches, client::Command::Pub),
+        Some(("sub", matches)) => client_action(matches, client::Command::Sub),
+        Some(("migrate", matches)) => client_action(matches, client::Command::Migrate),
+        Some(("topic", matches)) => client_action(matches, client::Command::Topic),
         Some(("fixtures", matches)) => read(matches).map(Action::Fixtures),
         Some(("doctor", matches)) => read(matches).map(Action::Doctor),
         Some(("completions", matches)) => {
@@ -104,10 +104,10 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
 }
 
 fn read<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, Failure> {
-    A::from_arg_matches(matches).map_err(|error| wrong(&error))
+    A::from_arg_matches(matches).map_err(|error| usage_error(&error))
 }
 
-fn of_client<A: FromArgMatches>(
+fn client_action<A: FromArgMatches>(
     matches: &ArgMatches,
     command: impl FnOnce(A) -> client::Command,
 ) -> Result<Action, Failure> {
@@ -123,84 +123,84 @@ pub fn command() -> Command {
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(serve_command())
-        .subcommand(explained::<client::pubsub::Pub>(
+        .subcommand(subcommand::<client::pubsub::Pub>(
             "pub",
             "Publish a message, or send a request",
         ))
-        .subcommand(explained::<client::pubsub::Sub>(
+        .subcommand(subcommand::<client::pubsub::Sub>(
             "sub",
             "Print the live messages of a subject",
         ))
-        .subcommand(explained::<client::topic::Topic>(
+        .subcommand(subcommand::<client::topic::Topic>(
             "topic",
             "Manage Kafka topics, and produce and consume records",
         ))
-        .subcommand(explained::<client::migrate::Migrate>(
+        .subcommand(subcommand::<client::migrate::Migrate>(
             "migrate",
             "Copy the data of another broker into this one",
         ))
-        .subcommand(explained::<Fixtures>(
+        .subcommand(subcommand::<Fixtures>(
             "fixtures",
             "Check or preview fixture files, without a broker",
         ))
-        .subcommand(explained::<BenchArgs>(
+        .subcommand(subcommand::<BenchArgs>(
             "bench",
             "Benchmark a NATS, MQTT, AMQP or Kafka broker",
         ))
-        .subcommand(explained::<client::args::Stream>(
+        .subcommand(subcommand::<client::args::Stream>(
             "stream",
             "Manage JetStream streams",
         ))
-        .subcommand(explained::<client::args::Kv>("kv", "Manage key-value buckets"))
-        .subcommand(explained::<client::args::Cluster>(
+        .subcommand(subcommand::<client::args::Kv>("kv", "Manage key-value buckets"))
+        .subcommand(subcommand::<client::args::Cluster>(
             "cluster",
             "Show cluster status, and add, drain or remove nodes",
         ))
-        .subcommand(explained::<client::backup::Backup>(
+        .subcommand(subcommand::<client::backup::Backup>(
             "backup",
             "Back up a running node or cluster to a file",
         ))
-        .subcommand(explained::<client::backup::Restore>(
+        .subcommand(subcommand::<client::backup::Restore>(
             "restore",
             "Restore a backup into an empty node or cluster",
         ))
-        .subcommand(explained::<client::mqtt::args::Mqtt>(
+        .subcommand(subcommand::<client::mqtt::args::Mqtt>(
             "mqtt",
             "List, disconnect and trace MQTT clients, and manage retained messages",
         ))
-        .subcommand(explained::<Trace>(
+        .subcommand(subcommand::<Trace>(
             "trace",
             "Trace the packets between a client and the broker",
         ))
-        .subcommand(explained::<client::amqp::args::Queue>(
+        .subcommand(subcommand::<client::amqp::args::Queue>(
             "queue",
             "Manage AMQP and STOMP queues",
         ))
-        .subcommand(explained::<client::amqp::args::Exchange>(
+        .subcommand(subcommand::<client::amqp::args::Exchange>(
             "exchange",
             "Manage exchanges and bindings",
         ))
-        .subcommand(explained::<client::amqp::args::Policy>(
+        .subcommand(subcommand::<client::amqp::args::Policy>(
             "policy",
             "Manage queue policies, such as length limits and TTLs",
         ))
-        .subcommand(explained::<client::amqp::args::Definitions>(
+        .subcommand(subcommand::<client::amqp::args::Definitions>(
             "definitions",
             "Import or export definitions in RabbitMQ's format",
         ))
-        .subcommand(explained::<client::args::Bridge>(
+        .subcommand(subcommand::<client::args::Bridge>(
             "bridge",
             "Show the status of MQTT bridges, or convert Mosquitto's",
         ))
-        .subcommand(explained::<client::kafka::Kafka>(
+        .subcommand(subcommand::<client::kafka::Kafka>(
             "kafka",
             "Show Kafka consumer groups and their lag",
         ))
-        .subcommand(explained::<Doctor>(
+        .subcommand(subcommand::<Doctor>(
             "doctor",
             "Check the data directory of a stopped broker",
         ))
-        .subcommand(explained::<User>(
+        .subcommand(subcommand::<User>(
             "user",
             "Add, update, remove or import users in a users file",
         ))
@@ -217,11 +217,11 @@ pub fn command() -> Command {
                         .value_parser(value_parser!(OsString)),
                 ),
         )
-        .subcommand(explained::<manual::Completions>(
+        .subcommand(subcommand::<manual::Completions>(
             "completions",
             "Generate a shell completion script",
         ))
-        .subcommand(explained::<manual::Man>("man", "Write man pages to a directory"))
+        .subcommand(subcommand::<manual::Man>("man", "Write man pages to a directory"))
         .subcommand(Command::new("version").about("Print the version"))
         .subcommand(
             Command::new("help")
@@ -231,7 +231,7 @@ pub fn command() -> Command {
 }
 
 /// Builds a subcommand from the arguments in `A`. `about` replaces the struct's doc comment, which is not meant as help text.
-fn explained<A: clap::Args>(name: &'static str, about: &'static str) -> Command {
+fn subcommand<A: clap::Args>(name: &'static str, about: &'static str) -> Command {
     A::augment_args(Command::new(name)).about(about).long_about(None)
 }
 
@@ -348,7 +348,7 @@ fn help(topic: Option<&String>) -> Result<Action, Failure> {
     }
 }
 
-fn wrong(error: &clap::Error) -> Failure {
+fn usage_error(error: &clap::Error) -> Failure {
     let mut text = error.render().to_string();
     // clap echoes the offending argument, which may be a URL with credentials.
     for (_, value) in error.context() {
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_explained_in_words() {
+    fn every_subcommand_has_plain_help_text() {
         for command in command().get_subcommands() {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
             assert!(
@@ -502,13 +502,13 @@ mod tests {
     }
 
     #[test]
-    fn modes_are_switches() {
+    fn check_and_print_flags_select_the_mode() {
         assert_eq!(serve_line("--check-config").mode, Mode::Check);
         assert_eq!(serve_line("--print-config --check-config").mode, Mode::Print);
     }
 
     #[test]
-    fn nats_server_gets_its_arguments_as_they_are() {
+    fn nats_server_arguments_pass_through_unchanged() {
         let Action::NatsServer(args) = parse_line("mainstem nats-server -DV -p -1 --help -- x").unwrap()
         else {
             panic!("another action");
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_and_the_doctor_have_their_arguments() {
+    fn client_and_doctor_subcommands_validate_their_arguments() {
         for line in [
             "stream ls --names",
             "stream create S --subjects a,b --max-age 1h --json",
@@ -590,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_usage_is_named() {
+    fn usage_errors_name_the_problem() {
         for (line, expected) in [
             ("mainstem", "Usage: mainstem"),
             ("mainstem swim", "unrecognized subcommand 'swim'"),

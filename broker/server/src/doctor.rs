@@ -20,23 +20,23 @@ pub struct Doctor {
 
 /// Runs the command. The exit code is 0 if the store is intact or was repaired, and otherwise 1.
 pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
-    let folder = &doctor.folder;
-    if !folder.is_dir() {
+    let dir = &doctor.folder;
+    if !dir.is_dir() {
         return Err(Failure::new(
             Exit::NoInput,
-            format!("{} is not a directory", folder.display()),
+            format!("{} is not a directory", dir.display()),
         ));
     }
     let options = Options {
         check_group: mainstem_streams::check_group,
-        ..Options::on(folder)
+        ..Options::for_dir(dir)
     };
-    let report = mainstem_storage::doctor::check(folder, &options).map_err(|error| failure(&error))?;
+    let report = mainstem_storage::doctor::check(dir, &options).map_err(|error| failure(&error))?;
     print!("{report}");
     if doctor.accept_loss {
-        return accept_loss(folder, options);
+        return accept_loss(dir, options);
     }
-    match report.is_whole() {
+    match report.is_intact() {
         true => Ok(Exit::Ok),
         false => Err(Failure::new(
             Exit::General,
@@ -45,8 +45,8 @@ pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
     }
 }
 
-fn accept_loss(folder: &Path, options: Options) -> Result<Exit, Failure> {
-    if crate::start::data_dir::remembered::has_any(folder) {
+fn accept_loss(dir: &Path, options: Options) -> Result<Exit, Failure> {
+    if crate::start::data_dir::peer_file::has_any(dir) {
         return Err(Failure::new(
             Exit::General,
             "this node has peers, and a repair would make its replicas diverge from theirs: start it to recover from them, \
@@ -57,16 +57,16 @@ fn accept_loss(folder: &Path, options: Options) -> Result<Exit, Failure> {
         accept_loss: true,
         ..options
     };
-    let store = Storage::open(folder, options).map_err(|error| failure(&error))?;
+    let store = Storage::open(dir, options).map_err(|error| failure(&error))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::OsError, format!("cannot start: {error}")))?;
     let accepting = mainstem_streams::accept_loss(&store);
-    let said = runtime.block_on(accepting).map_err(|error| failure(&error))?;
-    said.iter().for_each(|line| eprintln!("{line}"));
+    let messages = runtime.block_on(accepting).map_err(|error| failure(&error))?;
+    messages.iter().for_each(|line| eprintln!("{line}"));
     store.close().map_err(|error| failure(&error))?;
-    eprintln!("{} repaired: lost data was discarded", folder.display());
+    eprintln!("{} repaired: lost data was discarded", dir.display());
     Ok(Exit::Ok)
 }
 

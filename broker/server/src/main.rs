@@ -44,7 +44,7 @@ fn run(args: &[OsString]) -> Result<ExitCode, Failure> {
         Action::Bench(args) => mainstem_load::cli::run(*args)
             .map(|()| Exit::Ok.into())
             .map_err(|error| Failure::new(Exit::General, format!("{error:#}"))),
-        Action::Client(command) => client::run(*command, start::data_dir::recover::order).map(Into::into),
+        Action::Client(command) => client::run(*command, start::data_dir::recover::request).map(Into::into),
         Action::Doctor(args) => doctor::run(&args).map(Into::into),
         Action::Fixtures(args) => fixtures::run(&args).map(Into::into),
         Action::Man(args) => args.write(cli::command()).map(Into::into),
@@ -72,7 +72,7 @@ fn serve(Serve { sources, mode }: Serve) -> Result<ExitCode, Failure> {
             eprintln!("the configuration is valid");
             Ok(Exit::Ok.into())
         }
-        Mode::Run => broker(
+        Mode::Run => run_broker(
             options,
             Box::new(move |_| sources.load().map_err(|failure| failure.to_string())),
         ),
@@ -87,7 +87,7 @@ fn config_failure(error: config::LoadError) -> Failure {
 }
 
 /// Runs the broker until it exits.
-fn broker(options: Options, reload: Reload) -> Result<ExitCode, Failure> {
+fn run_broker(options: Options, reload: Reload) -> Result<ExitCode, Failure> {
     let log = logging::init(&options.log).map_err(|error| match options.personality {
         Personality::NatsServer => Failure::new(Exit::General, format!("nats-server: {error}")),
         Personality::Mainstem => Failure::new(Exit::CannotCreate, error.to_string()),
@@ -96,7 +96,7 @@ fn broker(options: Options, reload: Reload) -> Result<ExitCode, Failure> {
     log.flush();
     if code == ExitCode::SUCCESS {
         // A background thread may still be closing RocksDB, which aborts once its static objects are destroyed.
-        exit::at_once(Exit::Ok);
+        exit::terminate_now(Exit::Ok);
     }
     Ok(code)
 }
@@ -114,7 +114,7 @@ fn print(text: &str) -> Result<ExitCode, Failure> {
 
 fn nats_server(args: &[OsString]) -> Result<ExitCode, Failure> {
     match nats_server::parse(args) {
-        Ok(nats_server::Command::Run(options)) => broker(
+        Ok(nats_server::Command::Run(options)) => run_broker(
             config::with_pool_variables(*options).map_err(config_failure)?,
             Box::new(|options| {
                 config::with_pool_variables(nats_server::reload(options)?)

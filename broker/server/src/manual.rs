@@ -45,10 +45,10 @@ impl Man {
     }
 }
 
-fn write(folder: &Path, command: Command) -> io::Result<()> {
-    std::fs::create_dir_all(folder)?;
-    std::fs::write(folder.join("mainstem.yaml.5"), config::man_page())?;
-    clap_mangen::generate_to(command, folder)
+fn write(dir: &Path, command: Command) -> io::Result<()> {
+    std::fs::create_dir_all(dir)?;
+    std::fs::write(dir.join("mainstem.yaml.5"), config::man_page())?;
+    clap_mangen::generate_to(command, dir)
 }
 
 #[cfg(test)]
@@ -57,10 +57,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_has_its_page() {
-        let folder = tempfile::tempdir().unwrap();
+    fn every_command_has_a_man_page() {
+        let dir = tempfile::tempdir().unwrap();
         let man = Man {
-            folder: folder.path().join("man1"),
+            folder: dir.path().join("man1"),
         };
         man.write(crate::cli::command()).unwrap();
         let page = |name: &str| std::fs::read_to_string(man.folder.join(name)).unwrap();
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_can_not_be_made_is_named() {
+    fn error_names_the_directory_that_cannot_be_created() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let man = Man {
             folder: file.path().join("man"),

@@ -33,7 +33,7 @@ fn write_map(out: &mut String, map: &Map) {
 fn write_value(out: &mut String, value: &Value) {
     match value {
         Value::String(text) | Value::Datetime(text) => write_string(out, text),
-        Value::Bool(is) => out.push_str(if *is { "true" } else { "false" }),
+        Value::Bool(flag) => out.push_str(if *flag { "true" } else { "false" }),
         Value::Integer(number) => write_display(out, number),
         Value::Float(number) => write_float(out, *number),
         Value::Array(nodes) => {

@@ -4,7 +4,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use crate::error::Error;
-use crate::lexer::{Item, ItemKind, Lexer};
+use crate::lexer::{Lexer, Token, TokenKind};
 use crate::limits::{MAX_COPIED_BYTES, MAX_FILES, MAX_INCLUDE_DEPTH, MAX_INPUT_BYTES, MAX_NESTING};
 use crate::number;
 use crate::source::Source;
@@ -38,7 +38,7 @@ impl<'s> Session<'s> {
 
     pub fn parse_file(&mut self, path: &str, depth: usize) -> Result<Map, Error> {
         self.files += 1;
-        within("files", self.files, MAX_FILES)?;
+        check_limit("files", self.files, MAX_FILES)?;
         let mut text = self
             .source
             .read(Path::new(path))
@@ -54,14 +54,14 @@ impl<'s> Session<'s> {
 
     pub fn parse_bytes(&mut self, text: &[u8], path: &str, depth: usize) -> Result<Map, Error> {
         self.input_bytes += text.len();
-        within("bytes of text", self.input_bytes, MAX_INPUT_BYTES)?;
-        within("nested includes", depth, MAX_INCLUDE_DEPTH)?;
+        check_limit("bytes of text", self.input_bytes, MAX_INPUT_BYTES)?;
+        check_limit("nested includes", depth, MAX_INCLUDE_DEPTH)?;
         let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
         Parser::new(self, path, depth).run(text)
     }
 }
 
-fn within(what: &'static str, used: usize, limit: usize) -> Result<(), Error> {
+fn check_limit(what: &'static str, used: usize, limit: usize) -> Result<(), Error> {
     if used > limit {
         Err(Error::Limit { what, limit })
     } else {
@@ -70,7 +70,7 @@ fn within(what: &'static str, used: usize, limit: usize) -> Result<(), Error> {
 }
 
 /// An open map or array that receives values.
-enum Context {
+enum Container {
     Map(Map),
     Array(Vec<Node>),
 }
@@ -87,18 +87,18 @@ struct Parser<'a, 's> {
     file: Arc<str>,
     depth: usize,
     /// Open maps and arrays, the innermost last; the first one is the file's own map.
-    contexts: Vec<Context>,
+    containers: Vec<Container>,
     keys: Vec<Key>,
 }
 
 impl<'a, 's> Parser<'a, 's> {
     fn new(session: &'a mut Session<'s>, path: &str, depth: usize) -> Self {
-        let contexts = vec![Context::Map(Map::default())];
+        let containers = vec![Container::Map(Map::default())];
         Self {
             session,
             file: path.into(),
             depth,
-            contexts,
+            containers,
             keys: Vec::new(),
         }
     }
@@ -107,7 +107,7 @@ impl<'a, 's> Parser<'a, 's> {
         let mut lexer = Lexer::new(text);
         let mut ends_in_key = false;
         loop {
-            let item = lexer.next_item().map_err(|error| Error::Syntax {
+            let token = lexer.next_token().map_err(|error| Error::Syntax {
                 at: Position {
                     file: self.file.clone(),
                     line: error.line,
@@ -115,23 +115,23 @@ impl<'a, 's> Parser<'a, 's> {
                 },
                 reason: error.reason,
             })?;
-            within("nested maps and arrays", lexer.nesting(), MAX_NESTING)?;
-            if item.kind == ItemKind::End {
-                return self.finish(&item, ends_in_key);
+            check_limit("nested maps and arrays", lexer.nesting(), MAX_NESTING)?;
+            if token.kind == TokenKind::End {
+                return self.finish(&token, ends_in_key);
             }
             // A surplus closing brace at the end is scanned as a key; accept it, for JSON-style files.
-            ends_in_key = item.kind == ItemKind::Key && item.text != "}";
-            self.take(item)?;
+            ends_in_key = token.kind == TokenKind::Key && token.text != "}";
+            self.process_token(token)?;
         }
     }
 
-    fn finish(mut self, end: &Item, ends_in_key: bool) -> Result<Map, Error> {
+    fn finish(mut self, end: &Token, ends_in_key: bool) -> Result<Map, Error> {
         let at = self.position(end);
         if ends_in_key {
             return Err(Error::NoValue { at });
         }
-        match (self.contexts.pop(), self.contexts.is_empty()) {
-            (Some(Context::Map(map)), true) => Ok(map),
+        match (self.containers.pop(), self.containers.is_empty()) {
+            (Some(Container::Map(map)), true) => Ok(map),
             _ => Err(Error::Syntax {
                 at,
                 reason: "Unexpected EOF.".into(),
@@ -139,46 +139,46 @@ impl<'a, 's> Parser<'a, 's> {
         }
     }
 
-    fn position(&self, item: &Item) -> Position {
+    fn position(&self, token: &Token) -> Position {
         Position {
             file: self.file.clone(),
-            line: item.line,
-            column: item.column,
+            line: token.line,
+            column: token.column,
         }
     }
 
-    fn take(&mut self, item: Item) -> Result<(), Error> {
-        let at = self.position(&item);
+    fn process_token(&mut self, token: Token) -> Result<(), Error> {
+        let at = self.position(&token);
         let bad = |reason| Error::BadValue {
             at: at.clone(),
             reason,
         };
-        let is_from_variable = matches!(item.kind, ItemKind::Variable);
-        let value = match item.kind {
-            ItemKind::Key => {
-                self.keys.push(Key { name: item.text, at });
+        let is_from_variable = matches!(token.kind, TokenKind::Variable);
+        let value = match token.kind {
+            TokenKind::Key => {
+                self.keys.push(Key { name: token.text, at });
                 return Ok(());
             }
-            ItemKind::MapStart => {
-                self.contexts.push(Context::Map(Map::default()));
+            TokenKind::MapStart => {
+                self.containers.push(Container::Map(Map::default()));
                 return Ok(());
             }
-            ItemKind::ArrayStart => {
-                self.contexts.push(Context::Array(Vec::new()));
+            TokenKind::ArrayStart => {
+                self.containers.push(Container::Array(Vec::new()));
                 return Ok(());
             }
-            ItemKind::MapEnd | ItemKind::ArrayEnd => self.close(&at)?,
-            ItemKind::Include => return self.include(&item.text, at),
-            ItemKind::Variable => self.look_up(&item.text, &at)?,
-            ItemKind::String => Value::String(item.text),
-            ItemKind::Bool => Value::Bool(is_on(&item.text)),
-            ItemKind::Integer => Value::Integer(number::integer(&item.text).map_err(bad)?),
-            ItemKind::Float => Value::Float(number::float(&item.text).map_err(bad)?),
-            ItemKind::Datetime => {
-                number::datetime(&item.text).map_err(bad)?;
-                Value::Datetime(item.text)
+            TokenKind::MapEnd | TokenKind::ArrayEnd => self.close(&at)?,
+            TokenKind::Include => return self.include(&token.text, at),
+            TokenKind::Variable => self.look_up(&token.text, &at)?,
+            TokenKind::String => Value::String(token.text),
+            TokenKind::Bool => Value::Bool(is_true_word(&token.text)),
+            TokenKind::Integer => Value::Integer(number::integer(&token.text).map_err(bad)?),
+            TokenKind::Float => Value::Float(number::float(&token.text).map_err(bad)?),
+            TokenKind::Datetime => {
+                number::datetime(&token.text).map_err(bad)?;
+                Value::Datetime(token.text)
             }
-            ItemKind::End => return Ok(()),
+            TokenKind::End => return Ok(()),
         };
         self.put(Node {
             value,
@@ -194,20 +194,20 @@ impl<'a, 's> Parser<'a, 's> {
             at: at.clone(),
             reason: "Unexpected end of a map or an array.".into(),
         };
-        if self.contexts.len() < 2 {
+        if self.containers.len() < 2 {
             return Err(unexpected());
         }
-        match self.contexts.pop().ok_or_else(unexpected)? {
-            Context::Map(map) => Ok(Value::Map(map)),
-            Context::Array(nodes) => Ok(Value::Array(nodes)),
+        match self.containers.pop().ok_or_else(unexpected)? {
+            Container::Map(map) => Ok(Value::Map(map)),
+            Container::Array(nodes) => Ok(Value::Array(nodes)),
         }
     }
 
     /// Adds a value to the innermost map or array. In a map, the value takes the position of its key.
     fn put(&mut self, mut node: Node) -> Result<(), Error> {
-        match self.contexts.last_mut() {
-            Some(Context::Array(nodes)) => nodes.push(node),
-            Some(Context::Map(map)) => {
+        match self.containers.last_mut() {
+            Some(Container::Array(nodes)) => nodes.push(node),
+            Some(Container::Map(map)) => {
                 let Some(key) = self.keys.pop() else {
                     return Err(Error::NoValue { at: node.at });
                 };
@@ -224,12 +224,12 @@ impl<'a, 's> Parser<'a, 's> {
         if name.starts_with(BCRYPT_PREFIX) {
             return Ok(Value::String(format!("${name}")));
         }
-        for context in self.contexts.iter_mut().rev() {
-            let Context::Map(map) = context else { continue };
+        for container in self.containers.iter_mut().rev() {
+            let Container::Map(map) = container else { continue };
             let Some(node) = map.get_mut(name) else { continue };
             node.is_variable = true;
             self.session.copied_bytes += node.value.size_bytes();
-            within(
+            check_limit(
                 "bytes copied by variables",
                 self.session.copied_bytes,
                 MAX_COPIED_BYTES,
@@ -267,7 +267,7 @@ impl<'a, 's> Parser<'a, 's> {
 
     /// Merges the entries of an included file into the innermost map.
     fn include(&mut self, name: &str, at: Position) -> Result<(), Error> {
-        let path = beside(&self.file, name);
+        let path = resolve_include(&self.file, name);
         let included = self
             .session
             .parse_file(&path, self.depth + 1)
@@ -290,20 +290,20 @@ impl<'a, 's> Parser<'a, 's> {
     }
 }
 
-fn is_on(text: &str) -> bool {
+fn is_true_word(text: &str) -> bool {
     ["true", "yes", "on"]
         .iter()
         .any(|word| text.eq_ignore_ascii_case(word))
 }
 
 /// Resolves an include path relative to the including file's directory, even if it starts with `/`.
-fn beside(file: &str, name: &str) -> String {
-    let folder = Path::new(file).parent().unwrap_or(Path::new(""));
+fn resolve_include(file: &str, name: &str) -> String {
+    let dir = Path::new(file).parent().unwrap_or(Path::new(""));
     let mut path = PathBuf::new();
     let parts = Path::new(name)
         .components()
         .filter(|part| !matches!(part, Component::RootDir));
-    for part in folder.components().chain(parts) {
+    for part in dir.components().chain(parts) {
         match part {
             Component::CurDir => {}
             Component::ParentDir if ends_in_name(&path) => {

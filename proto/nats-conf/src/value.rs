@@ -66,7 +66,7 @@ impl Value {
 #[derive(Clone, Debug, Default)]
 pub struct Map {
     entries: Vec<(String, Node)>,
-    places: HashMap<String, usize>,
+    index_by_key: HashMap<String, usize>,
 }
 
 impl Map {
@@ -80,18 +80,20 @@ impl Map {
 
     /// Case-sensitive lookup. nats-server ignores the case of settings, so callers must do that themselves.
     pub fn get(&self, key: &str) -> Option<&Node> {
-        self.places.get(key).map(|&place| &self.entries[place].1)
+        self.index_by_key.get(key).map(|&index| &self.entries[index].1)
     }
 
     pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut Node> {
-        self.places.get(key).map(|&place| &mut self.entries[place].1)
+        self.index_by_key
+            .get(key)
+            .map(|&index| &mut self.entries[index].1)
     }
 
     pub(crate) fn insert(&mut self, key: String, node: Node) {
-        match self.places.get(&key) {
-            Some(&place) => self.entries[place].1 = node,
+        match self.index_by_key.get(&key) {
+            Some(&index) => self.entries[index].1 = node,
             None => {
-                self.places.insert(key.clone(), self.entries.len());
+                self.index_by_key.insert(key.clone(), self.entries.len());
                 self.entries.push((key, node));
             }
         }

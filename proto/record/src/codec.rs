@@ -127,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(a: u8, b: u32, c: u64, d: u64, e: i64, f: Vec<u8>) {
+        fn primitives_round_trip(a: u8, b: u32, c: u64, d: u64, e: i64, f: Vec<u8>) {
             let mut out = Vec::new();
             out.put_u8(a);
             out.put_u32(b);
@@ -146,7 +146,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_cut_is_an_error(bytes: Vec<u8>) {
+        fn truncated_input_is_an_error(bytes: Vec<u8>) {
             let mut out = Vec::new();
             out.put_bytes(&bytes);
             out.pop();

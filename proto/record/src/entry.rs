@@ -12,7 +12,7 @@ use bytes::Bytes;
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 16;
 const OFFSET_BYTES: usize = 4;
-const ROOM_BYTES: usize = 32;
+const SPARE_CAPACITY_BYTES: usize = 32;
 
 /// Fixed overhead of an entry. Each command adds four more bytes for its offset.
 pub const ENTRY_OVERHEAD: usize = HEADER_BYTES;
@@ -92,7 +92,7 @@ impl EntryBuilder {
     pub fn finish(mut self) -> Bytes {
         self.bytes[4..8].copy_from_slice(&(self.offsets.len() as u32).to_le_bytes());
         self.bytes
-            .reserve_exact(self.offsets.len() * OFFSET_BYTES + ROOM_BYTES);
+            .reserve_exact(self.offsets.len() * OFFSET_BYTES + SPARE_CAPACITY_BYTES);
         for offset in &self.offsets {
             self.bytes.extend_from_slice(&offset.to_le_bytes());
         }
@@ -213,7 +213,7 @@ mod tests {
         }
 
         #[test]
-        fn commands_come_one_by_one_or_together(commands: Vec<Vec<u8>>, cut in 0..20_usize) {
+        fn push_all_equals_repeated_push(commands: Vec<Vec<u8>>, cut in 0..20_usize) {
             let (first, rest) = commands.split_at(cut.min(commands.len()));
             let mut builder = EntryBuilder::new(3);
             first.iter().for_each(|command| builder.push(command));
@@ -226,7 +226,7 @@ mod tests {
         }
 
         #[test]
-        fn stripping_keeps_places(commands: Vec<(Vec<u8>, bool)>) {
+        fn stripping_preserves_ordinals(commands: Vec<(Vec<u8>, bool)>) {
             let all: Vec<_> = commands.iter().map(|(command, _)| command.clone()).collect();
             let entry = build(&all, 7);
             let stripped = strip(&entry, |ordinal, _| commands[ordinal].1).unwrap();
@@ -243,7 +243,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>, ordinal in 0..20_usize) {
+        fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>, ordinal in 0..20_usize) {
             if let Ok(reader) = EntryReader::new(&bytes) {
                 let _ = reader.command(ordinal);
             }
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_version_is_named() {
+    fn an_unknown_version_is_reported() {
         let mut entry = build(&[], 0).to_vec();
         entry[0] = 9;
         assert_eq!(EntryReader::new(&entry).unwrap_err(), InvalidEntry::Version(9));

@@ -2,7 +2,7 @@
 //! the empty line.
 
 /// First line of a block without a status.
-const PLAIN: &[u8] = b"NATS/1.0\r\n";
+const VERSION_LINE: &[u8] = b"NATS/1.0\r\n";
 const LINE_END: &[u8] = b"\r\n";
 
 /// Iterates over the headers after the first line, as name and value. Leading spaces are removed from the value.
@@ -10,8 +10,8 @@ pub fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     split_lines(block).skip(1).filter_map(|line| {
         let colon = line.iter().position(|&byte| byte == b':')?;
         let value = &line[colon + 1..];
-        let blanks = value.iter().take_while(|&&byte| byte == b' ').count();
-        Some((&line[..colon], &value[blanks..]))
+        let spaces = value.iter().take_while(|&&byte| byte == b' ').count();
+        Some((&line[..colon], &value[spaces..]))
     })
 }
 
@@ -43,7 +43,7 @@ pub fn number(value: &[u8]) -> u64 {
 
 /// Length of the block's first line, including its CRLF, if that line has a status. A status must not be stored.
 pub fn status_len(block: &[u8]) -> Option<usize> {
-    if block.starts_with(PLAIN) {
+    if block.starts_with(VERSION_LINE) {
         return None;
     }
     block
@@ -58,7 +58,7 @@ pub fn without_status(block: &[u8]) -> Option<Vec<u8>> {
     if rest == LINE_END || rest.is_empty() {
         return Some(Vec::new());
     }
-    Some([PLAIN, rest].concat())
+    Some([VERSION_LINE, rest].concat())
 }
 
 /// Builds a header block, either from scratch or by extending an existing one.
@@ -71,7 +71,7 @@ impl Builder {
     pub fn from(block: &[u8]) -> Self {
         let lines = block.strip_suffix(LINE_END).unwrap_or(block);
         let mut copy = Vec::with_capacity(block.len() + 160);
-        copy.extend_from_slice(if lines.is_empty() { PLAIN } else { lines });
+        copy.extend_from_slice(if lines.is_empty() { VERSION_LINE } else { lines });
         Self { block: copy }
     }
 
@@ -106,7 +106,7 @@ mod tests {
         b"NATS/1.0\r\nNats-Msg-Id: a b \r\nNats-Msg-Id2: x\r\nEmpty:\r\nNo colon\r\nNats-Rollup:sub\r\n\r\n";
 
     #[test]
-    fn values_by_name() {
+    fn values_are_found_by_exact_name() {
         assert_eq!(value(BLOCK, "Nats-Msg-Id"), Some(&b"a b "[..]));
         assert_eq!(value(BLOCK, "Nats-Rollup"), Some(&b"sub"[..]));
         assert_eq!(value(BLOCK, "Empty"), None);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_or_what_matches_nothing() {
+    fn invalid_numbers_parse_as_u64_max() {
         assert_eq!(number(b"17"), 17);
         assert_eq!(number(b"-1"), u64::MAX);
         assert_eq!(number(b"1x"), u64::MAX);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_grow() {
+    fn builder_appends_lines() {
         let new = Builder::from(b"").number("Nats-Sequence", 7).finish();
         assert_eq!(new, b"NATS/1.0\r\nNats-Sequence: 7\r\n\r\n");
         let grown = Builder::from(&new).line("A", "b").finish();

@@ -151,7 +151,7 @@ impl Native<'_> {
 
 impl Batch<'_> {
     /// The length of `data` when the batch was first stored. Every replica uses it for accounting, even after a rewrite.
-    pub fn first_bytes(&self) -> usize {
+    pub fn original_bytes(&self) -> usize {
         Reader::new(self.properties)
             .varint()
             .map_or(self.data.len(), |bytes| bytes as usize)
@@ -215,13 +215,13 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+        fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
             let _ = Record::decode(&bytes);
         }
     }
 
     #[test]
-    fn what_is_not_known_is_named() {
+    fn unknown_versions_and_forms_are_reported() {
         assert_eq!(Record::decode(&[9, 1]), Err(InvalidRecord::Version(9)));
         assert_eq!(Record::decode(&[1, 9]), Err(InvalidRecord::Form(9)));
     }

@@ -31,9 +31,9 @@ impl Body {
         if self.pieces.len() <= 1 {
             return self.pieces.pop().unwrap_or_default();
         }
-        let mut whole = BytesMut::with_capacity(self.len());
-        self.pieces.iter().for_each(|piece| whole.put_slice(piece));
-        whole.freeze()
+        let mut joined = BytesMut::with_capacity(self.len());
+        self.pieces.iter().for_each(|piece| joined.put_slice(piece));
+        joined.freeze()
     }
 }
 
@@ -133,10 +133,10 @@ mod tests {
     fn frame() -> impl Strategy<Value = (Frame, Bytes)> {
         let pieces = prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..4);
         (any::<u64>(), pieces, any::<bool>()).prop_map(|(call, pieces, lost)| {
-            let whole = Bytes::from(pieces.concat());
+            let joined = Bytes::from(pieces.concat());
             let pieces: Vec<Bytes> = pieces.into_iter().map(Bytes::from).collect();
             let body = Body::from(pieces);
-            (Frame { call, body, lost }, whole)
+            (Frame { call, body, lost }, joined)
         })
     }
 
@@ -149,15 +149,15 @@ mod tests {
             prop_assert_eq!(bytes.len(), sent.encoded_len());
             let received = Frames::decode(bytes).unwrap();
             prop_assert_eq!(received.frames.len(), frames.len());
-            for ((received, sent), whole) in received.frames.into_iter().zip(frames).zip(wholes) {
+            for ((received, sent), joined) in received.frames.into_iter().zip(frames).zip(wholes) {
                 prop_assert_eq!(received.call, sent.call);
                 prop_assert_eq!(received.lost, sent.lost);
-                prop_assert_eq!(received.body.into_bytes(), whole);
+                prop_assert_eq!(received.body.into_bytes(), joined);
             }
         }
 
         #[test]
-        fn other_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
             let _ = Frames::decode(Bytes::from(bytes));
         }
     }

@@ -27,7 +27,7 @@ proptest! {
     }
 
     #[test]
-    fn other_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
         let _ = Frames::decode(&bytes[..]);
         let _ = Hello::decode(&bytes[..]);
         let _ = MeetRequest::decode(&bytes[..]);
@@ -35,7 +35,7 @@ proptest! {
 }
 
 #[test]
-fn the_bytes_are_protobuf_as_others_write_it() {
+fn greeting_has_the_standard_protobuf_encoding() {
     let greeting = Greeting {
         protocol: 1,
         cluster: "c".into(),
@@ -58,7 +58,7 @@ fn the_bytes_are_protobuf_as_others_write_it() {
 }
 
 #[test]
-fn fields_that_are_not_known_are_passed_over() {
+fn unknown_fields_are_skipped() {
     let newer = [0x08, 1, 0x38, 2, 0x78, 9];
     let known = Greeting {
         protocol: 1,

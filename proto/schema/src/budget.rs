@@ -10,15 +10,15 @@ use serde_json::Value;
 use crate::Error;
 
 /// Cost of visiting one node. Costs are measured in bytes allocated or scanned.
-pub const STEP: usize = 32;
+pub const STEP_COST: usize = 32;
 /// The cost of a nonempty JSON object or Protobuf message: one B-tree node.
-pub const OBJECT: usize = 768;
+pub const OBJECT_COST: usize = 768;
 /// Maximum nesting depth of data. Callers serialize and drop values recursively, on ordinary stacks.
 pub const MAX_DATA_DEPTH: usize = 100;
 const MAX_DEPTH: usize = 600;
-const BASE: usize = 1 << 20;
-const PER_INPUT_BYTE: usize = 4096;
-const MAX: usize = 256 << 20;
+const BASE_BUDGET: usize = 1 << 20;
+const BUDGET_PER_INPUT_BYTE: usize = 4096;
+const MAX_INPUT_BUDGET: usize = 256 << 20;
 
 /// The reason and path at which data fails to match a schema, or a reader schema fails to match a writer schema.
 #[derive(Clone, Debug)]
@@ -74,7 +74,7 @@ impl Budget {
     /// Creates a budget proportional to the input size, so that a small record cannot cost as much as a large one.
     pub fn for_input(bytes: usize) -> Self {
         Self {
-            left: Cell::new(BASE + bytes.saturating_mul(PER_INPUT_BYTE).min(MAX)),
+            left: Cell::new(BASE_BUDGET + bytes.saturating_mul(BUDGET_PER_INPUT_BYTE).min(MAX_INPUT_BUDGET)),
             depth: Cell::new(0),
         }
     }
@@ -111,7 +111,7 @@ impl Budget {
     /// Runs one level of a recursion. A failure is also charged for its message.
     pub fn descend<T>(&self, step: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
         let depth = self.depth.get();
-        self.spend(if depth < MAX_DEPTH { STEP } else { usize::MAX })?;
+        self.spend(if depth < MAX_DEPTH { STEP_COST } else { usize::MAX })?;
         self.depth.set(depth + 1);
         let outcome = step();
         self.depth.set(depth);
@@ -162,7 +162,7 @@ impl<K: Copy + Eq + Hash> Memo<K> {
             if let Some(outcome) = self.outcomes.borrow().get(&pair) {
                 return outcome.clone();
             }
-            budget.spend(8 * STEP)?;
+            budget.spend(8 * STEP_COST)?;
             let mark = self.assumed.borrow().len();
             self.assumed.borrow_mut().push(pair);
             self.outcomes.borrow_mut().insert(pair, Ok(()));

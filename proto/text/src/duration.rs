@@ -74,10 +74,10 @@ fn split_term(rest: &str) -> (&str, &str, &str) {
 /// Returns the length of the leading decimal number: digits with at most one point.
 fn number_len(text: &str) -> usize {
     let is_not_digit = |c: char| !c.is_ascii_digit();
-    let whole = text.find(is_not_digit).unwrap_or(text.len());
-    match text[whole..].strip_prefix('.') {
-        Some(fraction) => whole + 1 + fraction.find(is_not_digit).unwrap_or(fraction.len()),
-        None => whole,
+    let integer = text.find(is_not_digit).unwrap_or(text.len());
+    match text[integer..].strip_prefix('.') {
+        Some(fraction) => integer + 1 + fraction.find(is_not_digit).unwrap_or(fraction.len()),
+        None => integer,
     }
 }
 
@@ -94,10 +94,14 @@ fn unit_ns(unit: &str) -> Option<u64> {
 }
 
 fn scaled(number: &str, unit_ns: u64) -> Option<u64> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let integer: u64 = if integer.is_empty() {
+        0
+    } else {
+        integer.parse().ok()?
+    };
     let fraction: f64 = format!("0.{fraction}0").parse().ok()?;
-    whole
+    integer
         .checked_mul(unit_ns)?
         .checked_add((fraction * unit_ns as f64) as u64)
 }
@@ -210,14 +214,14 @@ mod tests {
 
     #[test]
     fn durations() {
-        let shown = |nanos| format(Duration::from_nanos(nanos));
-        assert_eq!(shown(0), "0s");
-        assert_eq!(shown(7), "7ns");
-        assert_eq!(shown(1_100), "1.1µs");
-        assert_eq!(shown(5_522_030), "5.52203ms");
-        assert_eq!(shown(2_500_000_000), "2.5s");
-        assert_eq!(shown(60_000_000_000), "1m0s");
-        assert_eq!(shown(3_600_000_000_001), "1h0m0.000000001s");
+        let formatted = |nanos| format(Duration::from_nanos(nanos));
+        assert_eq!(formatted(0), "0s");
+        assert_eq!(formatted(7), "7ns");
+        assert_eq!(formatted(1_100), "1.1µs");
+        assert_eq!(formatted(5_522_030), "5.52203ms");
+        assert_eq!(formatted(2_500_000_000), "2.5s");
+        assert_eq!(formatted(60_000_000_000), "1m0s");
+        assert_eq!(formatted(3_600_000_000_001), "1h0m0.000000001s");
     }
 
     #[test]

@@ -42,7 +42,7 @@ fn describe(c: char, name: &str) -> String {
 }
 
 /// Describes a lookalike at the start or end of an unquoted value, where it is almost certainly a mistake.
-pub fn around(value: &str) -> Option<String> {
+pub fn at_either_end(value: &str) -> Option<String> {
     let mut ends = value.chars().next().into_iter().chain(value.chars().next_back());
     let (c, name) = ends.find_map(|c| Some((c, name(c)?)))?;
     Some(format!("{} around {value:?}", describe(c, name)))
@@ -70,7 +70,7 @@ pub fn in_line(text: &str, number: usize) -> Option<String> {
 
 /// Like [`in_line`], for the nearest line at or before `line` that has a lookalike: a parser often reports an error after its
 /// cause.
-pub fn before(text: &str, line: usize) -> Option<String> {
+pub fn at_or_before_line(text: &str, line: usize) -> Option<String> {
     (1..=line).rev().find_map(|line| in_line(text, line))
 }
 
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_names_what_can_not_be_seen() {
+    fn reports_the_first_lookalike_in_a_line() {
         let text = "\u{feff}a: 1 # a\u{a0}b\nport:\u{a0}1\nhost: x\n  b: \"\u{201c}\" \n# \u{2014}\nc:\t1\n";
         let found = |number| in_line(text, number);
         assert_eq!(found(0), None);
@@ -94,22 +94,22 @@ mod tests {
             Some("line 4 has a typographic quote (U+201C) in column 7")
         );
         assert_eq!((found(5), found(6), found(7)), (None, None, None));
-        assert_eq!(before(text, 7), found(4));
-        assert_eq!(before(text, 1), None);
+        assert_eq!(at_or_before_line(text, 7), found(4));
+        assert_eq!(at_or_before_line(text, 1), None);
     }
 
     #[test]
-    fn values_are_looked_at_from_both_ends() {
+    fn reports_lookalikes_at_either_end_of_a_value() {
         assert_eq!(
-            around("\u{201c}x\u{201d}").as_deref(),
+            at_either_end("\u{201c}x\u{201d}").as_deref(),
             Some("a typographic quote (U+201C) around \"\u{201c}x\u{201d}\"")
         );
         assert_eq!(
-            around("x\u{2003}").as_deref(),
+            at_either_end("x\u{2003}").as_deref(),
             Some("a typographic space (U+2003) around \"x\\u{2003}\"")
         );
         for value in ["", "x", "caf\u{e9}", "a\u{a0}b", "\u{4f60}"] {
-            assert_eq!(around(value), None);
+            assert_eq!(at_either_end(value), None);
         }
     }
 }

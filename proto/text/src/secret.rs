@@ -22,7 +22,7 @@ pub fn read(text: &str) -> Option<&str> {
 ///
 /// # Errors
 /// A one-line message if the file is unreadable, too large or empty.
-pub fn of_file(path: &Path) -> Result<String, String> {
+pub fn read_file(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
@@ -77,12 +77,12 @@ mod tests {
     fn a_byte_order_mark_is_not_part_of_a_password_file() -> std::io::Result<()> {
         let file = tempfile::NamedTempFile::new()?;
         std::fs::write(file.path(), "\u{feff}s3cret\r")?;
-        assert_eq!(of_file(file.path()), Ok("s3cret".to_owned()));
+        assert_eq!(read_file(file.path()), Ok("s3cret".to_owned()));
         Ok(())
     }
 
     #[test]
-    fn what_can_not_be_seen_is_named() {
+    fn invisible_padding_causes_a_warning() {
         for secret in [" s", "s ", "s\t", "s\u{a0}", "\u{feff}s", "s\u{200b}", "s\n"] {
             assert!(is_padded(secret), "{secret:?}");
         }

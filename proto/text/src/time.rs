@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use jiff::civil::{Date, DateTime, date};
 
 /// Go's zero time, used for a time that was never set.
-const NEVER: &str = "0001-01-01T00:00:00Z";
+const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 const SECONDS_PER_DAY: i64 = 86_400;
-const NANOS: i64 = 1_000_000_000;
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 /// The Gregorian calendar repeats every 400 years.
 const DAYS_PER_400_YEARS: i64 = 146_097;
 /// A civil time, because jiff's `Timestamp` ends before the last day of the year 9999.
@@ -23,7 +23,7 @@ pub fn timestamp(time: SystemTime) -> String {
 /// Formats nanoseconds since the Unix epoch. Zero means unset, and is written as Go's zero time.
 pub fn format_nanos(nanos: u64) -> String {
     match nanos {
-        0 => NEVER.to_owned(),
+        0 => ZERO_TIME.to_owned(),
         nanos => timestamp(UNIX_EPOCH + Duration::from_nanos(nanos)),
     }
 }
@@ -43,12 +43,13 @@ pub fn parse(text: &str) -> Option<u64> {
     }
     let (nanos, rest) = fraction(rest)?;
     let offset = offset_seconds(rest)?;
-    let seconds = days(year, month, day)? * SECONDS_PER_DAY + hour * 3600 + minute * 60 + second - offset;
+    let seconds =
+        days_since_epoch(year, month, day)? * SECONDS_PER_DAY + hour * 3600 + minute * 60 + second - offset;
     if seconds < 0 {
         return Some(0);
     }
     // Clients use the year 9999 for "forever".
-    let nanos = seconds.saturating_mul(NANOS).saturating_add(nanos);
+    let nanos = seconds.saturating_mul(NANOS_PER_SECOND).saturating_add(nanos);
     u64::try_from(nanos).ok()
 }
 
@@ -69,9 +70,9 @@ fn fraction(text: &str) -> Option<(i64, &str)> {
         return Some((0, text));
     };
     let len = text.bytes().take_while(u8::is_ascii_digit).count();
-    let shown = &text[..len.min(9)];
-    let scale = 10_i64.pow(9 - shown.len() as u32);
-    Some((digits(shown)? * scale, &text[len..]))
+    let significant = &text[..len.min(9)];
+    let scale = 10_i64.pow(9 - significant.len() as u32);
+    Some((digits(significant)? * scale, &text[len..]))
 }
 
 fn offset_seconds(text: &str) -> Option<i64> {
@@ -88,7 +89,7 @@ fn offset_seconds(text: &str) -> Option<i64> {
 }
 
 /// Days from 1970-01-01 to a date. The day may exceed the length of its month, and the year may exceed jiff's range.
-fn days(year: i64, month: i64, day: i64) -> Option<i64> {
+fn days_since_epoch(year: i64, month: i64, day: i64) -> Option<i64> {
     let first = Date::new((year % 400) as i16, month as i8, 1).ok()?;
     let days_to_first = first.duration_since(EPOCH.date()).as_secs() / SECONDS_PER_DAY;
     Some(year / 400 * DAYS_PER_400_YEARS + days_to_first + day - 1)
@@ -125,7 +126,7 @@ mod tests {
 
     #[test]
     fn extreme_times() {
-        assert_eq!(format_nanos(0), NEVER);
+        assert_eq!(format_nanos(0), ZERO_TIME);
         assert_eq!(format_nanos(u64::MAX), "2554-07-21T23:34:33.709551615Z");
         assert_eq!(timestamp(at(253_402_300_799, 0)), "9999-12-31T23:59:59Z");
         for text in ["9999-12-31T23:59:59Z", "999999-1-1T00:00:00Z"] {
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_and_fractions() {
+    fn offsets_and_fractional_seconds_parse() {
         let nanos = parse;
         assert_eq!(nanos("1970-01-01T00:00:00Z"), Some(0));
         assert_eq!(
@@ -148,11 +149,11 @@ mod tests {
             Some(1_795_248_354_493_600_000)
         );
         assert_eq!(nanos("2000-02-29T00:00:00z"), Some(951_782_400_000_000_000));
-        assert_eq!(nanos(NEVER), Some(0));
+        assert_eq!(nanos(ZERO_TIME), Some(0));
     }
 
     #[test]
-    fn what_is_no_time() {
+    fn invalid_timestamps_are_rejected() {
         for text in [
             "",
             "2026-11-21",
@@ -185,12 +186,12 @@ mod tests {
         }
 
         #[test]
-        fn a_time_comes_back(nanos in 1_u64..9_000_000_000_000_000_000) {
+        fn timestamps_round_trip(nanos in 1_u64..9_000_000_000_000_000_000) {
             prop_assert_eq!(parse(&format_nanos(nanos)), Some(nanos));
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in "\\PC{0,40}") {
+        fn parsing_never_panics(text in "\\PC{0,40}") {
             let _ = parse(&text);
         }
     }

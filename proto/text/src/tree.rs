@@ -68,7 +68,7 @@ impl Node {
     /// taken as intended.
     pub fn lookalike(&self) -> Option<String> {
         match &self.body {
-            Body::Scalar { text, plain: true } if self.is_in_file() => lookalike::around(text),
+            Body::Scalar { text, plain: true } if self.is_in_file() => lookalike::at_either_end(text),
             _ => None,
         }
     }
@@ -245,7 +245,7 @@ impl<'a> Loader<'a> {
         match self.parser.next_event() {
             Some(Ok(event)) => Ok(event),
             Some(Err(error)) => {
-                let found = lookalike::before(self.text, error.marker().line());
+                let found = lookalike::at_or_before_line(self.text, error.marker().line());
                 let found = found.map(|found| format!("; {found}")).unwrap_or_default();
                 Err(self.error(error.marker(), format!("invalid YAML: {}{found}", error.info())))
             }

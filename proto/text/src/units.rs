@@ -83,7 +83,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn reads_what_people_write() {
+    fn parses_sizes_and_durations() {
         for (text, bytes) in [
             ("0", 0),
             ("0B", 0),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn says_why_not() {
+    fn invalid_quantities_report_the_reason() {
         use BadQuantity::*;
         for (text, why) in [
             ("", NotANumber),

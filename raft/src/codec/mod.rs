@@ -14,10 +14,10 @@ const VERSION: u8 = 1;
 
 /// Size of the trailer after an entry's data: node `u64`, term `u64`, kind `u8`, version `u8`. Using a trailer instead of a
 /// header lets data with this much spare capacity be stored without a copy.
-pub const ROOM: usize = 18;
+pub const TRAILER_BYTES: usize = 18;
 
 /// Decoding limits, so that corrupt input cannot cause a huge allocation.
-const MAX_SETS: usize = 16;
+const MAX_VOTER_SETS: usize = 16;
 const MAX_NODES: usize = 1024;
 
 /// A decoding error: the bytes are not a valid encoding of this version.
@@ -48,7 +48,7 @@ pub fn replace_payload(stored: &Bytes, data: &[u8]) -> Option<Bytes> {
     if trailer.kind != Kind::Normal {
         return None;
     }
-    let mut replaced = BytesMut::with_capacity(data.len() + ROOM);
+    let mut replaced = BytesMut::with_capacity(data.len() + TRAILER_BYTES);
     replaced.put_slice(data);
     replaced.put_slice(&stored[end..]);
     Some(replaced.freeze())
@@ -64,7 +64,7 @@ pub struct Trailer {
 fn split(stored: &[u8]) -> Result<(usize, Trailer), Malformed> {
     let end = stored
         .len()
-        .checked_sub(ROOM)
+        .checked_sub(TRAILER_BYTES)
         .ok_or(Malformed("truncated log entry"))?;
     Ok((end, get_trailer(&mut &stored[end..])?))
 }
@@ -76,12 +76,12 @@ fn put_trailer(buffer: &mut BytesMut, leader: LeaderId, kind: Kind) {
     buffer.put_u8(VERSION);
 }
 
-fn get_trailer(from: &mut &[u8]) -> Result<Trailer, Malformed> {
-    if from.len() < ROOM {
-        return Err(CUT);
+fn get_trailer(input: &mut &[u8]) -> Result<Trailer, Malformed> {
+    if input.len() < TRAILER_BYTES {
+        return Err(TRUNCATED);
     }
-    let (node_id, term) = (from.get_u64_le(), from.get_u64_le());
-    let (kind, version) = (from.get_u8(), from.get_u8());
+    let (node_id, term) = (input.get_u64_le(), input.get_u64_le());
+    let (kind, version) = (input.get_u8(), input.get_u8());
     if version != VERSION {
         return Err(Malformed("unknown log entry version"));
     }
@@ -101,8 +101,8 @@ fn get_trailer(from: &mut &[u8]) -> Result<Trailer, Malformed> {
 pub fn encode_entry(entry: Entry) -> Bytes {
     let leader = entry.log_id.leader_id;
     let (kind, mut buffer) = match entry.payload {
-        EntryPayload::Blank => (Kind::Blank, BytesMut::with_capacity(ROOM)),
-        EntryPayload::Normal(Data(data)) => (Kind::Normal, writable(data)),
+        EntryPayload::Blank => (Kind::Blank, BytesMut::with_capacity(TRAILER_BYTES)),
+        EntryPayload::Normal(Data(data)) => (Kind::Normal, with_trailer_capacity(data)),
         EntryPayload::Membership(membership) => {
             let mut buffer = BytesMut::new();
             put_membership(&mut buffer, &membership);
@@ -132,25 +132,25 @@ pub fn put_entry_head(buffer: &mut BytesMut, entry: &Entry) -> Bytes {
 /// Approximate encoded size of an entry.
 pub fn entry_bytes(entry: &Entry) -> usize {
     match &entry.payload {
-        EntryPayload::Normal(Data(data)) => data.len() + ROOM,
-        EntryPayload::Blank | EntryPayload::Membership(_) => ROOM,
+        EntryPayload::Normal(Data(data)) => data.len() + TRAILER_BYTES,
+        EntryPayload::Blank | EntryPayload::Membership(_) => TRAILER_BYTES,
     }
 }
 
 /// Reads the data length and trailer written by [`put_entry_head`].
-pub fn get_entry_head(from: &mut &[u8]) -> Result<(usize, Trailer), Malformed> {
-    Ok((get_count(from, usize::MAX)?, get_trailer(from)?))
+pub fn get_entry_head(input: &mut &[u8]) -> Result<(usize, Trailer), Malformed> {
+    Ok((get_count(input, usize::MAX)?, get_trailer(input)?))
 }
 
 /// Unused capacity that is always tolerated, because a copy would cost more than it saves.
-const SPARE_BYTES: usize = 64;
+const MAX_SPARE_BYTES: usize = 64;
 
 /// Returns `data` in a buffer with capacity for the trailer. An oversized buffer is copied too: the log retains it as long as
 /// the entry, but accounts only for its length.
-fn writable(data: Bytes) -> BytesMut {
+fn with_trailer_capacity(data: Bytes) -> BytesMut {
     let fits = |buffer: &BytesMut| {
         let spare = buffer.capacity() - buffer.len();
-        (ROOM..=ROOM + SPARE_BYTES.max(buffer.len() / 4)).contains(&spare)
+        (TRAILER_BYTES..=TRAILER_BYTES + MAX_SPARE_BYTES.max(buffer.len() / 4)).contains(&spare)
     };
     match data.try_into_mut() {
         Ok(buffer) if fits(&buffer) => buffer,
@@ -160,7 +160,7 @@ fn writable(data: Bytes) -> BytesMut {
 }
 
 fn copied(data: &[u8]) -> BytesMut {
-    let mut buffer = BytesMut::with_capacity(data.len() + ROOM);
+    let mut buffer = BytesMut::with_capacity(data.len() + TRAILER_BYTES);
     buffer.put_slice(data);
     buffer
 }
@@ -177,7 +177,7 @@ pub fn make_entry(index: u64, data: Bytes, trailer: &Trailer) -> Result<Entry, M
         Kind::Normal => EntryPayload::Normal(Data(data)),
         Kind::Membership => {
             let mut bytes = &data[..];
-            EntryPayload::Membership(whole(get_membership(&mut bytes)?, bytes)?)
+            EntryPayload::Membership(expect_end(get_membership(&mut bytes)?, bytes)?)
         }
     };
     Ok(Entry::new(LogId::new(trailer.leader, index), payload))
@@ -201,17 +201,17 @@ pub fn put_vote(buffer: &mut BytesMut, vote: &Vote) {
 }
 
 pub fn decode_vote(mut bytes: &[u8]) -> Result<Vote, Malformed> {
-    let from = &mut bytes;
-    get_version(from)?;
-    let vote = get_vote(from)?;
-    whole(vote, from)
+    let input = &mut bytes;
+    get_version(input)?;
+    let vote = get_vote(input)?;
+    expect_end(vote, input)
 }
 
-pub fn get_vote(from: &mut &[u8]) -> Result<Vote, Malformed> {
-    let (term, node_id) = (get_u64(from)?, get_u64(from)?);
+pub fn get_vote(input: &mut &[u8]) -> Result<Vote, Malformed> {
+    let (term, node_id) = (get_u64(input)?, get_u64(input)?);
     Ok(Vote {
         leader_id: LeaderId { term, node_id },
-        committed: get_bool(from)?,
+        committed: get_bool(input)?,
     })
 }
 
@@ -222,10 +222,10 @@ pub fn encode_log_id(id: &LogId) -> Bytes {
 }
 
 pub fn decode_log_id(mut bytes: &[u8]) -> Result<LogId, Malformed> {
-    let from = &mut bytes;
-    get_version(from)?;
-    let id = get_log_id(from)?;
-    whole(id, from)
+    let input = &mut bytes;
+    get_version(input)?;
+    let id = get_log_id(input)?;
+    expect_end(id, input)
 }
 
 /// Checkpoint metadata: the last applied entry, and the membership at that entry.
@@ -237,23 +237,23 @@ pub struct Applied {
 
 pub fn encode_applied(applied: &Applied) -> Bytes {
     let mut buffer = versioned(64);
-    put_optional(&mut buffer, applied.last.as_ref());
-    put_optional(&mut buffer, applied.membership.log_id().as_ref());
+    put_optional_log_id(&mut buffer, applied.last.as_ref());
+    put_optional_log_id(&mut buffer, applied.membership.log_id().as_ref());
     put_membership(&mut buffer, applied.membership.membership());
     buffer.freeze()
 }
 
 pub fn decode_applied(mut bytes: &[u8]) -> Result<Applied, Malformed> {
-    let from = &mut bytes;
-    let applied = get_applied(from)?;
-    whole(applied, from)
+    let input = &mut bytes;
+    let applied = get_applied(input)?;
+    expect_end(applied, input)
 }
 
-pub fn get_applied(from: &mut &[u8]) -> Result<Applied, Malformed> {
-    get_version(from)?;
-    let last = get_optional(from)?;
-    let membership_id = get_optional(from)?;
-    let membership = StoredMembership::new(membership_id, get_membership(from)?);
+pub fn get_applied(input: &mut &[u8]) -> Result<Applied, Malformed> {
+    get_version(input)?;
+    let last = get_optional_log_id(input)?;
+    let membership_id = get_optional_log_id(input)?;
+    let membership = StoredMembership::new(membership_id, get_membership(input)?);
     Ok(Applied { last, membership })
 }
 
@@ -269,7 +269,7 @@ pub fn put_log_id(buffer: &mut BytesMut, id: &LogId) {
     buffer.put_u64_le(id.index);
 }
 
-pub fn put_optional(buffer: &mut BytesMut, id: Option<&LogId>) {
+pub fn put_optional_log_id(buffer: &mut BytesMut, id: Option<&LogId>) {
     buffer.put_u8(u8::from(id.is_some()));
     if let Some(id) = id {
         put_log_id(buffer, id);
@@ -295,69 +295,69 @@ pub fn put_membership(buffer: &mut BytesMut, membership: &Membership) {
     }
 }
 
-pub fn get_version(from: &mut &[u8]) -> Result<(), Malformed> {
-    match from.try_get_u8() {
+pub fn get_version(input: &mut &[u8]) -> Result<(), Malformed> {
+    match input.try_get_u8() {
         Ok(VERSION) => Ok(()),
         Ok(_) => Err(Malformed("unknown version")),
-        Err(_) => Err(CUT),
+        Err(_) => Err(TRUNCATED),
     }
 }
 
-pub const CUT: Malformed = Malformed("unexpected end of data");
+pub const TRUNCATED: Malformed = Malformed("unexpected end of data");
 
-pub fn get_u64(from: &mut &[u8]) -> Result<u64, Malformed> {
-    from.try_get_u64_le().map_err(|_| CUT)
+pub fn get_u64(input: &mut &[u8]) -> Result<u64, Malformed> {
+    input.try_get_u64_le().map_err(|_| TRUNCATED)
 }
 
-pub fn get_bool(from: &mut &[u8]) -> Result<bool, Malformed> {
-    match from.try_get_u8() {
+pub fn get_bool(input: &mut &[u8]) -> Result<bool, Malformed> {
+    match input.try_get_u8() {
         Ok(0) => Ok(false),
         Ok(1) => Ok(true),
         Ok(_) => Err(Malformed("invalid boolean")),
-        Err(_) => Err(CUT),
+        Err(_) => Err(TRUNCATED),
     }
 }
 
-pub fn get_count(from: &mut &[u8], limit: usize) -> Result<usize, Malformed> {
-    match from.try_get_u32_le() {
+pub fn get_count(input: &mut &[u8], limit: usize) -> Result<usize, Malformed> {
+    match input.try_get_u32_le() {
         Ok(count) if count as usize <= limit => Ok(count as usize),
         Ok(_) => Err(Malformed("element count out of range")),
-        Err(_) => Err(CUT),
+        Err(_) => Err(TRUNCATED),
     }
 }
 
-pub fn get_log_id(from: &mut &[u8]) -> Result<LogId, Malformed> {
-    let (term, node_id) = (get_u64(from)?, get_u64(from)?);
-    Ok(LogId::new(LeaderId { term, node_id }, get_u64(from)?))
+pub fn get_log_id(input: &mut &[u8]) -> Result<LogId, Malformed> {
+    let (term, node_id) = (get_u64(input)?, get_u64(input)?);
+    Ok(LogId::new(LeaderId { term, node_id }, get_u64(input)?))
 }
 
-pub fn get_optional(from: &mut &[u8]) -> Result<Option<LogId>, Malformed> {
-    if get_bool(from)? {
-        get_log_id(from).map(Some)
+pub fn get_optional_log_id(input: &mut &[u8]) -> Result<Option<LogId>, Malformed> {
+    if get_bool(input)? {
+        get_log_id(input).map(Some)
     } else {
         Ok(None)
     }
 }
 
-pub fn get_membership(from: &mut &[u8]) -> Result<Membership, Malformed> {
+pub fn get_membership(input: &mut &[u8]) -> Result<Membership, Malformed> {
     let mut sets = Vec::new();
-    for _ in 0..get_count(from, MAX_SETS)? {
-        let count = get_count(from, MAX_NODES)?;
+    for _ in 0..get_count(input, MAX_VOTER_SETS)? {
+        let count = get_count(input, MAX_NODES)?;
         sets.push(
             (0..count)
-                .map(|_| get_u64(from))
+                .map(|_| get_u64(input))
                 .collect::<Result<BTreeSet<_>, _>>()?,
         );
     }
     let mut nodes = BTreeMap::new();
-    for _ in 0..get_count(from, MAX_NODES)? {
-        let id = get_u64(from)?;
-        let length = get_count(from, from.len())?;
-        if from.len() < length {
-            return Err(CUT);
+    for _ in 0..get_count(input, MAX_NODES)? {
+        let id = get_u64(input)?;
+        let length = get_count(input, input.len())?;
+        if input.len() < length {
+            return Err(TRUNCATED);
         }
-        let (addr, rest) = from.split_at(length);
-        *from = rest;
+        let (addr, rest) = input.split_at(length);
+        *input = rest;
         let addr = std::str::from_utf8(addr).map_err(|_| Malformed("address is not valid UTF-8"))?;
         nodes.insert(id, BasicNode::new(addr));
     }
@@ -368,7 +368,7 @@ pub fn get_membership(from: &mut &[u8]) -> Result<Membership, Malformed> {
 }
 
 /// Returns `value`, or an error if undecoded bytes remain.
-pub fn whole<T>(value: T, rest: &[u8]) -> Result<T, Malformed> {
+pub fn expect_end<T>(value: T, rest: &[u8]) -> Result<T, Malformed> {
     if rest.is_empty() {
         Ok(value)
     } else {

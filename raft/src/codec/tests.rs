@@ -27,7 +27,7 @@ fn payloads() -> impl Strategy<Value = EntryPayload<Data, u64, BasicNode>> {
 }
 
 #[test]
-fn an_entry_keeps_no_more_than_it_needs() {
+fn encoded_entry_does_not_retain_an_oversized_buffer() {
     for len in [1, 100, 5000, 60_000] {
         let mut data = BytesMut::with_capacity(70_000);
         data.resize(len, 7);
@@ -35,8 +35,8 @@ fn an_entry_keeps_no_more_than_it_needs() {
             LogId::new(LeaderId { term: 1, node_id: 1 }, 1),
             EntryPayload::Normal(Data(data.freeze())),
         );
-        let kept = encode_entry(entry).try_into_mut().unwrap().capacity();
-        assert!(kept <= len * 5 / 4 + 200, "{kept} for {len}");
+        let capacity = encode_entry(entry).try_into_mut().unwrap().capacity();
+        assert!(capacity <= len * 5 / 4 + 200, "{capacity} for {len}");
     }
 }
 
@@ -66,14 +66,14 @@ proptest! {
     }
 
     #[test]
-    fn what_was_applied_round_trips(last in prop::option::of(log_id()),
+    fn applied_state_round_trips(last in prop::option::of(log_id()),
                                     id in prop::option::of(log_id()), members in membership()) {
         let applied = Applied { last, membership: StoredMembership::new(id, members) };
         prop_assert_eq!(decode_applied(&encode_applied(&applied)).unwrap(), applied);
     }
 
     #[test]
-    fn other_bytes_are_refused_without_harm(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
         let stored = Bytes::from(bytes);
         let _ = decode_entry(1, &stored);
         let _ = decode_vote(&stored);
@@ -82,7 +82,7 @@ proptest! {
     }
 
     #[test]
-    fn a_replaced_payload_keeps_its_place(id in log_id(), old: Vec<u8>, new: Vec<u8>) {
+    fn replacing_the_payload_preserves_the_log_id(id in log_id(), old: Vec<u8>, new: Vec<u8>) {
         let stored = encode_entry(Entry::new(id, EntryPayload::Normal(Data(old.into()))));
         let replaced = replace_payload(&stored, &new).unwrap();
         prop_assert_eq!(super::payload(&replaced), new);
@@ -91,14 +91,14 @@ proptest! {
 }
 
 #[test]
-fn nothing_applied_round_trips() {
+fn empty_applied_state_round_trips() {
     let applied = Applied::default();
     assert_eq!(decode_applied(&encode_applied(&applied)).unwrap(), applied);
 }
 
 #[test]
-fn data_with_room_is_not_copied() {
-    let mut data = BytesMut::with_capacity(100 + ROOM);
+fn data_with_trailer_capacity_is_not_copied() {
+    let mut data = BytesMut::with_capacity(100 + TRAILER_BYTES);
     data.put_bytes(7, 100);
     let data = data.freeze();
     let at = data.as_ptr();

@@ -4,37 +4,37 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 use bytes::{Buf, Bytes};
-use mainstem_storage::log::Done;
+use mainstem_storage::log::Completion;
 use mainstem_storage::state::Replacement;
-use mainstem_storage::{GroupId, Kept, LogStore, Note, Pin, StateStore, StorageError};
+use mainstem_storage::{Durability, GroupId, LogStore, Note, Pin, StateStore, StorageError};
 
-use super::{Head, Piece, aside_key, aside_keys, decode_head, decode_piece, row_keys};
+use super::{Chunk, SnapshotHeader, decode_chunk, decode_header, row_keys, staging_key, staging_keys};
 use crate::apply::applied_key;
 use crate::codec::{self, Applied, Malformed};
 use crate::types::LogId;
 
 /// Staged chunks are deleted in batches of this many. Each batch costs an fsync.
-const RELEASE_PIECES: u64 = 4;
+const CHUNKS_PER_RELEASE: u64 = 4;
 
 /// The position from which an installation resumes, stored in [`Note::Installing`].
 #[derive(Clone, Copy)]
 struct Progress {
     /// The next chunk to install. Earlier ones may have been deleted.
-    piece: u64,
+    chunk: u64,
     /// Entries below this index are in the log.
     first: u64,
 }
 
 impl Progress {
     fn save(self, log: &dyn LogStore, group: GroupId) -> Result<(), StorageError> {
-        let note = [self.piece, self.first].map(u64::to_le_bytes).concat();
-        wait(|done| log.set_note(group, Note::Installing, note.into(), done))
+        let note = [self.chunk, self.first].map(u64::to_le_bytes).concat();
+        wait_blocking(|done| log.set_note(group, Note::Installing, note.into(), done))
     }
 
     /// `None` for the one-byte note of formats 1 and 2.
     fn decode(mut note: Bytes) -> Option<Progress> {
         Some(Progress {
-            piece: note.try_get_u64_le().ok()?,
+            chunk: note.try_get_u64_le().ok()?,
             first: note.try_get_u64_le().ok()?,
         })
     }
@@ -47,48 +47,48 @@ pub fn install(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
     group: GroupId,
-    kept: Kept,
+    durability: Durability,
 ) -> Result<(Applied, Pin), StorageError> {
-    let Head { applied, first } = read_head(&**state, group)?;
+    let SnapshotHeader { applied, first } = read_header(&**state, group)?;
     let Some(last) = applied.last else {
         return Err(invalid(group, Malformed("snapshot has no last applied entry")));
     };
     let resumed = log.note(group, Note::Installing)?.and_then(Progress::decode);
-    let mut progress = resumed.unwrap_or(Progress { piece: 1, first });
+    let mut progress = resumed.unwrap_or(Progress { chunk: 1, first });
     progress.save(&**log, group)?;
-    if kept != Kept::Memory {
+    if durability != Durability::Memory {
         // The vote is kept, and the committed index moves to the end of the snapshot.
-        wait(|done| log.set_note(group, Note::Committed, codec::encode_log_id(&last), done))?;
+        wait_blocking(|done| log.set_note(group, Note::Committed, codec::encode_log_id(&last), done))?;
     }
     // The old state may consider the retained entries dead, so pin them against cleaning.
-    let _what_stays = log.pin(group)?;
+    let _retained_pin = log.pin(group)?;
     let is_replaced = replace_log(log, group, progress.first, &last)?;
     // Pin again to cover the restored entries, whose liveness is unknown until the rows are installed.
     let pin = log.pin(group)?;
     let mut rows = Replacement::begin(&**state, row_keys(group))?;
-    for number in progress.piece.. {
-        let piece = state.staged(&aside_key(group, number))?;
-        let piece = piece.ok_or_else(|| invalid(group, Malformed("a piece is missing")))?;
-        if piece.is_empty() {
+    for number in progress.chunk.. {
+        let chunk = state.staged(&staging_key(group, number))?;
+        let chunk = chunk.ok_or_else(|| invalid(group, Malformed("a piece is missing")))?;
+        if chunk.is_empty() {
             break;
         }
-        match decode_piece(&piece).map_err(|error| invalid(group, error))? {
-            Piece::Entries(entries) if is_replaced => {
+        match decode_chunk(&chunk).map_err(|error| invalid(group, error))? {
+            Chunk::Entries(entries) if is_replaced => {
                 let first = entries.last().map_or(progress.first, |entry| entry.index + 1);
-                wait(|done| log.restore(group, entries, done))?;
+                wait_blocking(|done| log.restore(group, entries, done))?;
                 // All entries precede the first row, so no chunk with rows is deleted here.
-                if number % RELEASE_PIECES == 0 {
-                    let mut released = progress.piece..=number;
+                if number % CHUNKS_PER_RELEASE == 0 {
+                    let mut released = progress.chunk..=number;
                     progress = Progress {
-                        piece: number + 1,
+                        chunk: number + 1,
                         first,
                     };
                     progress.save(&**log, group)?;
-                    released.try_for_each(|number| state.unstage(&aside_key(group, number)))?;
+                    released.try_for_each(|number| state.unstage(&staging_key(group, number)))?;
                 }
             }
-            Piece::Entries(_) => {}
-            Piece::Rows(all) => {
+            Chunk::Entries(_) => {}
+            Chunk::Rows(all) => {
                 for (key, value) in all {
                     rows.put(key, value)?;
                 }
@@ -96,22 +96,22 @@ pub fn install(
         }
     }
     rows.finish(applied_key(group), codec::encode_applied(&applied).to_vec())?;
-    wait(|done| log.remove_note(group, Note::Installing, done))?;
-    forget(state, group)?;
+    wait_blocking(|done| log.remove_note(group, Note::Installing, done))?;
+    discard_staged(state, group)?;
     Ok((applied, pin))
 }
 
-fn read_head(state: &dyn StateStore, group: GroupId) -> Result<Head, StorageError> {
-    let head = state.staged(&aside_key(group, 0))?;
-    let head = head.ok_or_else(|| invalid(group, Malformed("snapshot header is missing")))?;
-    decode_head(&head).map_err(|error| invalid(group, error))
+fn read_header(state: &dyn StateStore, group: GroupId) -> Result<SnapshotHeader, StorageError> {
+    let header = state.staged(&staging_key(group, 0))?;
+    let header = header.ok_or_else(|| invalid(group, Malformed("snapshot header is missing")))?;
+    decode_header(&header).map_err(|error| invalid(group, error))
 }
 
 fn invalid(group: GroupId, error: Malformed) -> StorageError {
     StorageError::Damaged {
         file: format!("the staged snapshot of group {}", group.0).into(),
         offset: 0,
-        what: error.to_string(),
+        detail: error.to_string(),
     }
 }
 
@@ -124,33 +124,33 @@ fn replace_log(
     last: &LogId,
 ) -> Result<bool, StorageError> {
     let (next, note) = (last.index + 1, codec::encode_log_id(last));
-    let is_whole = log.note(group, Note::Lossy)?.is_none();
-    if is_whole && log.bounds(group).next > next {
+    let is_lossless = log.note(group, Note::Lossy)?.is_none();
+    if is_lossless && log.bounds(group).next > next {
         // Openraft has already truncated a conflicting log, so this one matches the snapshot. Keep the later entries: the
         // snapshot lacks them, and the leader may have counted them toward a quorum.
-        wait(|done| log.purge(group, next, note, done))?;
+        wait_blocking(|done| log.purge(group, next, note, done))?;
         return Ok(false);
     }
     if first == 0 {
-        wait(|done| log.reset(group, next, note, done))?;
+        wait_blocking(|done| log.reset(group, next, note, done))?;
         // A full snapshot restores any entries that the log had lost.
-        wait(|done| log.remove_note(group, Note::Lossy, done))?;
+        wait_blocking(|done| log.remove_note(group, Note::Lossy, done))?;
         return Ok(true);
     }
     // Drop uncommitted entries, and any left by an interrupted installation.
-    wait(|done| log.truncate(group, first, done))?;
-    wait(|done| log.purge(group, next, note, done))?;
+    wait_blocking(|done| log.truncate(group, first, done))?;
+    wait_blocking(|done| log.purge(group, next, note, done))?;
     Ok(true)
 }
 
 /// Returns the last log ID of the snapshot whose installation [`recover`] will complete, or `None` if none was interrupted.
-pub fn interrupted(
+pub fn interrupted_install(
     log: &dyn LogStore,
     state: &dyn StateStore,
     group: GroupId,
 ) -> Result<Option<LogId>, StorageError> {
     match log.note(group, Note::Installing)? {
-        Some(_) => Ok(read_head(state, group)?.applied.last),
+        Some(_) => Ok(read_header(state, group)?.applied.last),
         None => Ok(None),
     }
 }
@@ -161,35 +161,35 @@ pub fn recover(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
     group: GroupId,
-    kept: Kept,
+    durability: Durability,
 ) -> Result<Option<Pin>, StorageError> {
-    if kept != Kept::Memory
+    if durability != Durability::Memory
         && let Some(note) = log.note(group, Note::Installing)?
     {
         tracing::warn!(group = group.0, "retrying interrupted snapshot installation");
         if Progress::decode(note).is_none() {
             // Formats 1 and 2 stage no end marker.
             let mut end = 1;
-            while state.get(&aside_key(group, end))?.is_some() {
+            while state.get(&staging_key(group, end))?.is_some() {
                 end += 1;
             }
-            state.stage(&aside_key(group, end), &[])?;
+            state.stage(&staging_key(group, end), &[])?;
             state.flush()?;
         }
-        return install(log, state, group, kept).map(|(_, pin)| Some(pin));
+        return install(log, state, group, durability).map(|(_, pin)| Some(pin));
     }
-    forget(state, group)?;
+    discard_staged(state, group)?;
     Ok(None)
 }
 
 /// Deletes the group's staged chunks.
-pub fn forget(state: &Arc<dyn StateStore>, group: GroupId) -> Result<(), StorageError> {
-    let keys = aside_keys(group);
+pub fn discard_staged(state: &Arc<dyn StateStore>, group: GroupId) -> Result<(), StorageError> {
+    let keys = staging_keys(group);
     state.unstage_all(&keys.start..&keys.end)
 }
 
 /// Starts a log operation and blocks until it completes.
-pub fn wait(start: impl FnOnce(Done)) -> Result<(), StorageError> {
+pub fn wait_blocking(start: impl FnOnce(Completion)) -> Result<(), StorageError> {
     let (done, finished) = sync_channel(1);
     start(Box::new(move |result| {
         // The receiver is waiting below, so this cannot fail.
@@ -205,7 +205,7 @@ mod tests {
     use mainstem_storage::sim::{Disk, SimStorage};
     use mainstem_storage::{Batch, Bounds, Entry, Options, Storage};
 
-    use super::super::{encode_head, encode_piece};
+    use super::super::{encode_chunk, encode_header};
     use super::*;
     use crate::types::{LeaderId, StoredMembership};
 
@@ -220,13 +220,13 @@ mod tests {
     }
 
     /// Installs a snapshot of the entries `first..=5` into a log that has `existing` entries.
-    fn installed(has: u64, first: u64) -> Arc<dyn LogStore> {
+    fn installed(existing: u64, first: u64) -> Arc<dyn LogStore> {
         let store = SimStorage::open(&Disk::new(1)).unwrap();
         let (log, state): (Arc<dyn LogStore>, Arc<dyn StateStore>) = (store.log, store.state);
-        log.open_group(GROUP, Kept::Synced).unwrap();
-        wait(|done| log.append(GROUP, entries(0..has), done)).unwrap();
+        log.open_group(GROUP, Durability::Synced).unwrap();
+        wait_blocking(|done| log.append(GROUP, entries(0..existing), done)).unwrap();
         if first == 0 {
-            wait(|done| log.set_note(GROUP, Note::Lossy, Bytes::from_static(&[1]), done)).unwrap();
+            wait_blocking(|done| log.set_note(GROUP, Note::Lossy, Bytes::from_static(&[1]), done)).unwrap();
         }
         let leader = LeaderId { term: 3, node_id: 2 };
         let applied = Applied {
@@ -234,13 +234,16 @@ mod tests {
             membership: StoredMembership::default(),
         };
         let mut batch = Batch::default();
-        batch.put(aside_key(GROUP, 0), encode_head(&Head { applied, first }));
-        let piece = encode_piece(&Piece::Entries(entries(first..6)));
-        batch.put(aside_key(GROUP, 1), piece.to_vec());
+        batch.put(
+            staging_key(GROUP, 0),
+            encode_header(&SnapshotHeader { applied, first }),
+        );
+        let chunk = encode_chunk(&Chunk::Entries(entries(first..6)));
+        batch.put(staging_key(GROUP, 1), chunk.to_vec());
         state.write(batch).unwrap();
         // Format 2 marks an interrupted installation with a one-byte note.
-        wait(|done| log.set_note(GROUP, Note::Installing, Bytes::from_static(&[1]), done)).unwrap();
-        let _pin = recover(&log, &state, GROUP, Kept::Synced).unwrap();
+        wait_blocking(|done| log.set_note(GROUP, Note::Installing, Bytes::from_static(&[1]), done)).unwrap();
+        let _pin = recover(&log, &state, GROUP, Durability::Synced).unwrap();
         for entry in entries(0..log.bounds(GROUP).next) {
             assert_eq!(log.get(GROUP, entry.index).unwrap(), entry.data);
         }
@@ -249,8 +252,8 @@ mod tests {
 
     #[test]
     fn an_installation_frees_staged_entries_and_resumes_without_them() {
-        let key = |number| aside_key(GROUP, number);
-        let piece = |number: u64| encode_piece(&Piece::Entries(entries((number - 1) * 2..number * 2)));
+        let key = |number| staging_key(GROUP, number);
+        let chunk = |number: u64| encode_chunk(&Chunk::Entries(entries((number - 1) * 2..number * 2)));
         for stops_at in [1, 3, 5, 7, 10] {
             let directory = tempfile::tempdir().unwrap();
             let open = || {
@@ -259,7 +262,7 @@ mod tests {
                     ..Options::default()
                 };
                 let store = Storage::open(directory.path(), options).unwrap();
-                store.log.open_group(GROUP, Kept::Synced).unwrap();
+                store.log.open_group(GROUP, Durability::Synced).unwrap();
                 (store.log, store.state)
             };
             let (log, state) = open();
@@ -268,22 +271,22 @@ mod tests {
                 membership: StoredMembership::default(),
             };
             state
-                .stage(&key(0), &encode_head(&Head { applied, first: 0 }))
+                .stage(&key(0), &encode_header(&SnapshotHeader { applied, first: 0 }))
                 .unwrap();
             for number in (1..=10).filter(|number| *number != stops_at) {
-                state.stage(&key(number), &piece(number)).unwrap();
+                state.stage(&key(number), &chunk(number)).unwrap();
             }
             state.stage(&key(11), &[]).unwrap();
-            install(&log, &state, GROUP, Kept::Synced).unwrap_err();
+            install(&log, &state, GROUP, Durability::Synced).unwrap_err();
             assert_eq!(
                 state.staged(&key(2)).unwrap().is_none(),
-                stops_at > RELEASE_PIECES
+                stops_at > CHUNKS_PER_RELEASE
             );
-            state.stage(&key(stops_at), &piece(stops_at)).unwrap();
+            state.stage(&key(stops_at), &chunk(stops_at)).unwrap();
             drop((log, state));
 
             let (log, state) = open();
-            let _pin = recover(&log, &state, GROUP, Kept::Synced).unwrap();
+            let _pin = recover(&log, &state, GROUP, Durability::Synced).unwrap();
             assert_eq!(
                 log.live_entries(GROUP, 0..20, usize::MAX).unwrap().entries,
                 entries(0..20)
@@ -293,14 +296,14 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_snapshot_in_the_log_stays() {
+    fn entries_after_the_snapshot_are_kept() {
         assert_eq!(installed(3, 2).bounds(GROUP), Bounds { first: 6, next: 6 });
         assert_eq!(installed(6, 2).bounds(GROUP), Bounds { first: 6, next: 6 });
         assert_eq!(installed(9, 2).bounds(GROUP), Bounds { first: 6, next: 9 });
     }
 
     #[test]
-    fn a_log_that_lacks_something_is_replaced_as_a_whole() {
+    fn lossy_log_is_replaced_entirely() {
         let log = installed(9, 0);
         assert_eq!(log.bounds(GROUP), Bounds { first: 6, next: 6 });
         assert_eq!(log.note(GROUP, Note::Lossy).unwrap(), None);

@@ -5,27 +5,27 @@
 //! Staged entries are deleted as they enter the log, so the snapshot is never on disk twice.
 
 mod install;
-mod pace;
+mod rate_limit;
 mod receive;
 mod send;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mainstem_storage::{Entry, GroupId};
 
-pub use install::{forget, install, interrupted, recover, wait};
-pub use pace::Pace;
-pub use receive::{Incoming, Snapshots};
-pub use send::{SendError, View, send, view};
+pub use install::{discard_staged, install, interrupted_install, recover, wait_blocking};
+pub use rate_limit::RateLimiter;
+pub use receive::{SnapshotHandler, SnapshotReceiver};
+pub use send::{SendError, SnapshotView, send, take_view};
 
 use crate::codec::{
-    self, Applied, CUT, Malformed, get_count, get_optional, get_u64, get_version, get_vote, put_count,
-    put_optional, put_vote, versioned,
+    self, Applied, Malformed, TRUNCATED, get_count, get_optional_log_id, get_u64, get_version, get_vote,
+    put_count, put_optional_log_id, put_vote, versioned,
 };
 use crate::types::{LogId, Vote};
-use crate::wire::Part;
+use crate::wire::WireValue;
 
 /// Approximate size of a chunk, unless a single entry or row is larger.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// A request of the snapshot transfer protocol.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,101 +37,101 @@ pub enum Message {
         applied: Applied,
         /// If set, all live entries are sent and the response is just the session number. Otherwise the response is a
         /// [`BeginResponse`], which older nodes do not support.
-        has_all: bool,
+        is_full: bool,
     },
     /// One chunk. Chunks are numbered consecutively from 1.
-    Piece {
+    Chunk {
         group: GroupId,
         session: u64,
         number: u64,
-        piece: Bytes,
+        chunk: Bytes,
     },
     /// Ends the transfer and triggers the installation.
     End {
         group: GroupId,
         vote: Vote,
         session: u64,
-        pieces: u64,
+        chunks: u64,
     },
 }
 
 const BEGIN: u8 = 1;
-const PIECE: u8 = 2;
+const CHUNK: u8 = 2;
 const END: u8 = 3;
-const BEGIN_REST: u8 = 4;
+const BEGIN_INCREMENTAL: u8 = 4;
 
 pub fn encode_message(message: &Message) -> Vec<Bytes> {
-    let mut head = versioned(64);
+    let mut header = versioned(64);
     let mut body = Bytes::new();
     match message {
         Message::Begin {
             group,
             vote,
             applied,
-            has_all,
+            is_full,
         } => {
-            head.put_u8(if *has_all { BEGIN } else { BEGIN_REST });
-            head.put_u32_le(group.0);
-            put_vote(&mut head, vote);
+            header.put_u8(if *is_full { BEGIN } else { BEGIN_INCREMENTAL });
+            header.put_u32_le(group.0);
+            put_vote(&mut header, vote);
             body = codec::encode_applied(applied);
         }
-        Message::Piece {
+        Message::Chunk {
             group,
             session,
             number,
-            piece,
+            chunk,
         } => {
-            head.put_u8(PIECE);
-            head.put_u32_le(group.0);
-            head.put_u64_le(*session);
-            head.put_u64_le(*number);
-            body = piece.clone();
+            header.put_u8(CHUNK);
+            header.put_u32_le(group.0);
+            header.put_u64_le(*session);
+            header.put_u64_le(*number);
+            body = chunk.clone();
         }
         Message::End {
             group,
             vote,
             session,
-            pieces,
+            chunks,
         } => {
-            head.put_u8(END);
-            head.put_u32_le(group.0);
-            put_vote(&mut head, vote);
-            head.put_u64_le(*session);
-            head.put_u64_le(*pieces);
+            header.put_u8(END);
+            header.put_u32_le(group.0);
+            put_vote(&mut header, vote);
+            header.put_u64_le(*session);
+            header.put_u64_le(*chunks);
         }
     }
-    vec![head.freeze(), body]
+    vec![header.freeze(), body]
 }
 
 pub fn decode_message(message: &Bytes) -> Result<Message, Malformed> {
-    let from = &mut &message[..];
-    get_version(from)?;
-    let kind = from.try_get_u8().map_err(|_| CUT)?;
-    let group = GroupId(from.try_get_u32_le().map_err(|_| CUT)?);
+    let input = &mut &message[..];
+    get_version(input)?;
+    let kind = input.try_get_u8().map_err(|_| TRUNCATED)?;
+    let group = GroupId(input.try_get_u32_le().map_err(|_| TRUNCATED)?);
     Ok(match kind {
-        BEGIN | BEGIN_REST => Message::Begin {
+        BEGIN | BEGIN_INCREMENTAL => Message::Begin {
             group,
-            vote: get_vote(from)?,
-            applied: codec::decode_applied(from)?,
-            has_all: kind == BEGIN,
+            vote: get_vote(input)?,
+            applied: codec::decode_applied(input)?,
+            is_full: kind == BEGIN,
         },
-        PIECE => {
-            let (session, number) = (get_u64(from)?, get_u64(from)?);
-            Message::Piece {
+        CHUNK => {
+            let (session, number) = (get_u64(input)?, get_u64(input)?);
+            Message::Chunk {
                 group,
                 session,
                 number,
-                piece: message.slice(message.len() - from.len()..),
+                chunk: message.slice(message.len() - input.len()..),
             }
         }
-        END => codec::whole(
+        END => codec::expect_end(
             Message::End {
                 group,
-                vote: get_vote(from)?,
-                session: get_u64(from)?,
-                pieces: get_u64(from)?,
+                vote: get_vote(input)?,
+                session: get_u64(input)?,
+                chunks: get_u64(input)?,
             },
-            from,
+            input,
         )?,
         _ => return Err(Malformed("unknown snapshot message type")),
     })
@@ -139,29 +139,29 @@ pub fn decode_message(message: &Bytes) -> Result<Message, Malformed> {
 
 /// The receiver's response to the start of an incremental transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Begun {
+pub struct BeginResponse {
     pub session: u64,
     /// The receiver already has all live entries up to this one.
-    pub held: Option<LogId>,
+    pub have_through: Option<LogId>,
 }
 
-impl Part for Begun {
+impl WireValue for BeginResponse {
     fn put(&self, buffer: &mut BytesMut) {
         buffer.put_u64_le(self.session);
-        put_optional(buffer, self.held.as_ref());
+        put_optional_log_id(buffer, self.have_through.as_ref());
     }
 
-    fn get(from: &mut &[u8]) -> Result<Self, Malformed> {
-        Ok(Begun {
-            session: get_u64(from)?,
-            held: get_optional(from)?,
+    fn get(input: &mut &[u8]) -> Result<Self, Malformed> {
+        Ok(BeginResponse {
+            session: get_u64(input)?,
+            have_through: get_optional_log_id(input)?,
         })
     }
 }
 
 /// The snapshot header, staged as chunk 0.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Head {
+pub struct SnapshotHeader {
     /// The snapshot's last log ID and membership.
     pub applied: Applied,
     /// Entries below this index are not in the chunks, because the receiver's log already has them.
@@ -170,24 +170,24 @@ pub struct Head {
 
 /// Encodes the header. Older versions deliberately cannot decode one with `first > 0`: they would drop the log that holds the
 /// omitted entries.
-pub fn encode_head(head: &Head) -> Vec<u8> {
-    let mut buffer = codec::encode_applied(&head.applied).to_vec();
-    if head.first > 0 {
-        buffer.put_u64_le(head.first);
+pub fn encode_header(header: &SnapshotHeader) -> Vec<u8> {
+    let mut buffer = codec::encode_applied(&header.applied).to_vec();
+    if header.first > 0 {
+        buffer.put_u64_le(header.first);
     }
     buffer
 }
 
-pub fn decode_head(mut bytes: &[u8]) -> Result<Head, Malformed> {
-    let from = &mut bytes;
-    let applied = codec::get_applied(from)?;
-    let first = if from.is_empty() { 0 } else { get_u64(from)? };
-    codec::whole(Head { applied, first }, from)
+pub fn decode_header(mut bytes: &[u8]) -> Result<SnapshotHeader, Malformed> {
+    let input = &mut bytes;
+    let applied = codec::get_applied(input)?;
+    let first = if input.is_empty() { 0 } else { get_u64(input)? };
+    codec::expect_end(SnapshotHeader { applied, first }, input)
 }
 
 /// The contents of one chunk.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Piece {
+pub enum Chunk {
     Entries(Vec<Entry>),
     Rows(Vec<(Bytes, Bytes)>),
 }
@@ -195,11 +195,11 @@ pub enum Piece {
 const ENTRIES: u8 = 1;
 const ROWS: u8 = 2;
 
-pub fn encode_piece(piece: &Piece) -> Bytes {
-    let mut buffer = BytesMut::with_capacity(PIECE_BYTES);
+pub fn encode_chunk(chunk: &Chunk) -> Bytes {
+    let mut buffer = BytesMut::with_capacity(CHUNK_BYTES);
     buffer.put_u8(1);
-    match piece {
-        Piece::Entries(entries) => {
+    match chunk {
+        Chunk::Entries(entries) => {
             buffer.put_u8(ENTRIES);
             put_count(&mut buffer, entries.len());
             for entry in entries {
@@ -207,7 +207,7 @@ pub fn encode_piece(piece: &Piece) -> Bytes {
                 put_bytes(&mut buffer, &entry.data);
             }
         }
-        Piece::Rows(rows) => {
+        Chunk::Rows(rows) => {
             buffer.put_u8(ROWS);
             put_count(&mut buffer, rows.len());
             for (key, value) in rows {
@@ -225,39 +225,39 @@ fn put_bytes(buffer: &mut BytesMut, bytes: &[u8]) {
 }
 
 /// Decodes a chunk without copying its entries or rows.
-pub fn decode_piece(piece: &Bytes) -> Result<Piece, Malformed> {
-    let from = &mut piece.clone();
-    let head = &mut &piece[..];
-    get_version(head)?;
-    let kind = head.try_get_u8().map_err(|_| CUT)?;
-    let count = get_count(head, piece.len())?;
-    from.advance(piece.len() - head.len());
+pub fn decode_chunk(chunk: &Bytes) -> Result<Chunk, Malformed> {
+    let input = &mut chunk.clone();
+    let header = &mut &chunk[..];
+    get_version(header)?;
+    let kind = header.try_get_u8().map_err(|_| TRUNCATED)?;
+    let count = get_count(header, chunk.len())?;
+    input.advance(chunk.len() - header.len());
     let decoded = match kind {
-        ENTRIES => Piece::Entries(
+        ENTRIES => Chunk::Entries(
             (0..count)
                 .map(|_| {
-                    let index = from.try_get_u64_le().map_err(|_| CUT)?;
-                    let data = get_bytes(from)?;
+                    let index = input.try_get_u64_le().map_err(|_| TRUNCATED)?;
+                    let data = get_bytes(input)?;
                     Ok(Entry { index, data })
                 })
                 .collect::<Result<_, Malformed>>()?,
         ),
-        ROWS => Piece::Rows(
+        ROWS => Chunk::Rows(
             (0..count)
-                .map(|_| Ok((get_bytes(from)?, get_bytes(from)?)))
+                .map(|_| Ok((get_bytes(input)?, get_bytes(input)?)))
                 .collect::<Result<_, Malformed>>()?,
         ),
         _ => return Err(Malformed("unknown snapshot chunk type")),
     };
-    codec::whole(decoded, from)
+    codec::expect_end(decoded, input)
 }
 
-fn get_bytes(from: &mut Bytes) -> Result<Bytes, Malformed> {
-    let length = from.try_get_u32_le().map_err(|_| CUT)? as usize;
-    if from.len() < length {
-        return Err(CUT);
+fn get_bytes(input: &mut Bytes) -> Result<Bytes, Malformed> {
+    let length = input.try_get_u32_le().map_err(|_| TRUNCATED)? as usize;
+    if input.len() < length {
+        return Err(TRUNCATED);
     }
-    Ok(from.split_to(length))
+    Ok(input.split_to(length))
 }
 
 /// The key range of a group's state machine rows.
@@ -268,14 +268,14 @@ fn row_keys(group: GroupId) -> std::ops::Range<Vec<u8>> {
 }
 
 /// The key range of a group's staged chunks.
-fn aside_keys(group: GroupId) -> std::ops::Range<Vec<u8>> {
+fn staging_keys(group: GroupId) -> std::ops::Range<Vec<u8>> {
     let key = |last| [&group.0.to_be_bytes()[..], &[0, last]].concat();
     key(2)..key(3)
 }
 
 /// The key of one staged chunk. Number 0 is the header.
-fn aside_key(group: GroupId, number: u64) -> Vec<u8> {
-    [&aside_keys(group).start[..], &number.to_be_bytes()].concat()
+fn staging_key(group: GroupId, number: u64) -> Vec<u8> {
+    [&staging_keys(group).start[..], &number.to_be_bytes()].concat()
 }
 
 #[cfg(test)]

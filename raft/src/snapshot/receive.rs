@@ -6,24 +6,26 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_storage::{GroupId, Note, StateStore, StorageError};
-use mainstem_transport::{Answer, Handler, NodeId};
+use mainstem_transport::{Handler, NodeId, Responder};
 use openraft::LogIdOptionExt;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::AbortHandle;
 
-use super::{Begun, Head, Message, aside_key, decode_message, encode_head, forget};
+use super::{
+    BeginResponse, Message, SnapshotHeader, decode_message, discard_staged, encode_header, staging_key,
+};
 use crate::codec::Applied;
 use crate::flusher::Flusher;
 use crate::inbound::Member;
 use crate::network::Network;
 use crate::types::{LogId, Raft, Snapshot, SnapshotMeta, Vote};
-use crate::wire::{self, Answered, Part, Refusal};
+use crate::wire::{self, PeerResult, Refusal, WireValue};
 
 /// A transfer that receives no chunk for this long is discarded. A chunk may hold a 64 MiB message and cross a slow link.
-const ABANDONED: Duration = Duration::from_secs(30 * 60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Receives one group's snapshots.
-pub struct Incoming {
+pub struct SnapshotReceiver {
     group: GroupId,
     state: Arc<dyn StateStore>,
     flusher: Flusher,
@@ -38,16 +40,16 @@ struct Session {
     number: u64,
     from: NodeId,
     /// The number of chunks staged so far.
-    pieces: u64,
+    chunks: u64,
     applied: Option<Applied>,
     /// An installation has started but not finished, so the next start needs the staged chunks.
     is_installing: bool,
     expiry: Option<AbortHandle>,
 }
 
-impl Incoming {
-    pub fn new(group: GroupId, state: Arc<dyn StateStore>, flusher: Flusher) -> Arc<Incoming> {
-        Arc::new(Incoming {
+impl SnapshotReceiver {
+    pub fn new(group: GroupId, state: Arc<dyn StateStore>, flusher: Flusher) -> Arc<SnapshotReceiver> {
+        Arc::new(SnapshotReceiver {
             group,
             state,
             flusher,
@@ -62,33 +64,33 @@ impl Incoming {
         &self,
         from: NodeId,
         applied: Applied,
-        held: Option<LogId>,
+        have_through: Option<LogId>,
     ) -> Result<Option<u64>, StorageError> {
         let mut session = self.session.lock().await;
         if session.is_installing {
             return Ok(None);
         }
         self.discard(&mut session).await?;
-        (session.number, session.from, session.pieces) = (session.number + 1, from, 0);
-        let head = Head {
+        (session.number, session.from, session.chunks) = (session.number + 1, from, 0);
+        let header = SnapshotHeader {
             applied,
-            first: held.next_index(),
+            first: have_through.next_index(),
         };
-        self.stage(&mut session, 0, encode_head(&head).into()).await?;
-        session.applied = Some(head.applied);
+        self.stage(&mut session, 0, encode_header(&header).into()).await?;
+        session.applied = Some(header.applied);
         Ok(Some(session.number))
     }
 
-    async fn piece(
+    async fn receive_chunk(
         self: &Arc<Self>,
         member: &Member,
         from: NodeId,
         number: u64,
-        piece: (u64, Bytes),
+        chunk: (u64, Bytes),
     ) -> Result<Option<bool>, StorageError> {
         let mut session = self.session.lock().await;
         let is_next = session.applied.is_some()
-            && (session.number, session.from, session.pieces + 1) == (number, from, piece.0);
+            && (session.number, session.from, session.chunks + 1) == (number, from, chunk.0);
         if !is_next {
             return Ok(None);
         }
@@ -97,12 +99,12 @@ impl Incoming {
             .as_ref()
             .and_then(|applied| applied.last)
             .next_index();
-        let staged = self.stage(&mut session, piece.0, piece.1).await;
+        let staged = self.stage(&mut session, chunk.0, chunk.1).await;
         if matches!(staged, Err(StorageError::Full { .. })) {
-            member.make_room_for_snapshot(self.group, from, next);
+            member.supersede_if_snapshot_fits(self.group, from, next);
         }
         staged?;
-        session.pieces += 1;
+        session.chunks += 1;
         let expiry = tokio::spawn(expire(Arc::downgrade(self), number));
         if let Some(previous) = session.expiry.replace(expiry.abort_handle()) {
             previous.abort();
@@ -115,18 +117,18 @@ impl Incoming {
         &self,
         raft: &Raft,
         from: NodeId,
-        (number, pieces): (u64, u64),
+        (number, chunks): (u64, u64),
         vote: Vote,
     ) -> Result<Option<Vote>, StorageError> {
         let mut session = self.session.lock().await;
-        if (session.number, session.from, session.pieces) != (number, from, pieces) {
+        if (session.number, session.from, session.chunks) != (number, from, chunks) {
             return Ok(None);
         }
         let Some(applied) = session.applied.take() else {
             return Ok(None);
         };
         // An empty chunk marks the end, so that a missing chunk is detected.
-        self.stage(&mut session, pieces + 1, Bytes::new()).await?;
+        self.stage(&mut session, chunks + 1, Bytes::new()).await?;
         self.flusher.flush().await?;
         session.is_installing = true;
         let meta = SnapshotMeta {
@@ -144,9 +146,9 @@ impl Incoming {
     }
 
     /// Stages one chunk. On failure, discards the whole transfer to free its space immediately.
-    async fn stage(&self, session: &mut Session, number: u64, piece: Bytes) -> Result<(), StorageError> {
-        let key = aside_key(self.group, number);
-        let staged = self.write(move |state| state.stage(&key, &piece)).await;
+    async fn stage(&self, session: &mut Session, number: u64, chunk: Bytes) -> Result<(), StorageError> {
+        let key = staging_key(self.group, number);
+        let staged = self.write(move |state| state.stage(&key, &chunk)).await;
         if staged.is_err() {
             self.discard(session).await?;
         }
@@ -156,7 +158,7 @@ impl Incoming {
     async fn discard(&self, session: &mut Session) -> Result<(), StorageError> {
         session.applied = None;
         let group = self.group;
-        self.write(move |state| forget(state, group)).await
+        self.write(move |state| discard_staged(state, group)).await
     }
 
     async fn write(
@@ -170,8 +172,8 @@ impl Incoming {
     }
 }
 
-async fn expire(incoming: Weak<Incoming>, number: u64) {
-    tokio::time::sleep(ABANDONED).await;
+async fn expire(incoming: Weak<SnapshotReceiver>, number: u64) {
+    tokio::time::sleep(IDLE_TIMEOUT).await;
     let Some(incoming) = incoming.upgrade() else {
         return;
     };
@@ -185,20 +187,20 @@ async fn expire(incoming: Weak<Incoming>, number: u64) {
 }
 
 /// Handles the snapshot stream for all groups.
-pub struct Snapshots(pub Weak<Network>);
+pub struct SnapshotHandler(pub Weak<Network>);
 
-impl Handler for Snapshots {
+impl Handler for SnapshotHandler {
     fn message(&self, _from: NodeId, body: Bytes) {
         if let Some(network) = self.0.upgrade() {
-            network.snapshot_announced(&body);
+            network.on_snapshot_announced(&body);
         }
     }
 
-    fn request(&self, from: NodeId, body: Bytes, answer: Answer) {
+    fn request(&self, from: NodeId, body: Bytes, responder: Responder) {
         let Some(network) = self.0.upgrade() else { return };
         let Ok(message) = decode_message(&body) else {
             tracing::warn!(peer = from, "malformed snapshot chunk");
-            return answer.send(wire::encode_answer::<bool>(&Err(Refusal::Malformed)));
+            return responder.send(wire::encode_response::<bool>(&Err(Refusal::Malformed)));
         };
         tokio::spawn(async move {
             match message {
@@ -206,54 +208,57 @@ impl Handler for Snapshots {
                     group,
                     vote,
                     applied,
-                    has_all,
+                    is_full,
                 } => {
-                    let begun = async {
+                    let response = async {
                         let member = network.member(group)?;
-                        let held = match has_all {
+                        let have_through = match is_full {
                             true => None,
-                            false => held(&member, group, applied.last).await?,
+                            false => reusable_prefix(&member, group, applied.last).await?,
                         };
-                        let first = held.next_index();
+                        let first = have_through.next_index();
                         tracing::info!(group = group.0, peer = from, %vote, first, "receiving snapshot");
-                        let session = said(member.incoming.begin(from, applied, held).await)?;
-                        Ok(Begun { session, held })
+                        let session = to_response(member.incoming.begin(from, applied, have_through).await)?;
+                        Ok(BeginResponse {
+                            session,
+                            have_through,
+                        })
                     };
-                    let begun: Answered<Begun> = begun.await;
-                    match has_all {
-                        true => give(answer, &begun.map(|begun| begun.session)),
-                        false => give(answer, &begun),
+                    let response: PeerResult<BeginResponse> = response.await;
+                    match is_full {
+                        true => respond(responder, &response.map(|response| response.session)),
+                        false => respond(responder, &response),
                     }
                 }
-                Message::Piece {
+                Message::Chunk {
                     group,
                     session,
                     number,
-                    piece,
+                    chunk,
                 } => {
-                    let taken = async {
+                    let staged = async {
                         let member = network.member(group)?;
-                        said(
+                        to_response(
                             member
                                 .incoming
-                                .piece(&member, from, session, (number, piece))
+                                .receive_chunk(&member, from, session, (number, chunk))
                                 .await,
                         )
                     };
-                    give(answer, &taken.await);
+                    respond(responder, &staged.await);
                 }
                 Message::End {
                     group,
                     vote,
                     session,
-                    pieces,
+                    chunks,
                 } => {
                     let installed = async {
                         let member = network.member(group)?;
-                        let ended = member.incoming.end(&member.raft, from, (session, pieces), vote);
-                        said(ended.await)
+                        let ended = member.incoming.end(&member.raft, from, (session, chunks), vote);
+                        to_response(ended.await)
                     };
-                    give(answer, &installed.await);
+                    respond(responder, &installed.await);
                 }
             }
         });
@@ -263,25 +268,25 @@ impl Handler for Snapshots {
 /// Returns this replica's last applied entry, up to which a snapshot ending at `last` can omit entries. That is safe because
 /// committed entries are identical everywhere, and dead ones never become live again. Returns `None` if the log may have lost
 /// entries, or is ahead of `last`.
-async fn held(member: &Member, group: GroupId, last: Option<LogId>) -> Answered<Option<LogId>> {
+async fn reusable_prefix(member: &Member, group: GroupId, last: Option<LogId>) -> PeerResult<Option<LogId>> {
     let applied = member
         .raft
         .with_state_machine(|applier| Box::pin(std::future::ready(applier.applied())))
         .await;
     let applied = applied.map_err(|_| Refusal::Stopped)?;
-    let is_whole = matches!(member.log.store().note(group, Note::Lossy), Ok(None));
-    Ok(applied.filter(|applied| is_whole && Some(*applied) <= last))
+    let is_lossless = matches!(member.log.store().note(group, Note::Lossy), Ok(None));
+    Ok(applied.filter(|applied| is_lossless && Some(*applied) <= last))
 }
 
-fn said<T>(outcome: Result<Option<T>, StorageError>) -> Answered<T> {
+fn to_response<T>(outcome: Result<Option<T>, StorageError>) -> PeerResult<T> {
     let outcome = outcome.map_err(|error| {
         tracing::error!(%error, "cannot stage snapshot");
         Refusal::Stopped
     })?;
     // The session was superseded, or an installation is in progress.
-    outcome.ok_or(Refusal::Late)
+    outcome.ok_or(Refusal::TimedOut)
 }
 
-fn give<T: Part>(answer: Answer, answered: &Answered<T>) {
-    answer.send(wire::encode_answer(answered));
+fn respond<T: WireValue>(responder: Responder, response: &PeerResult<T>) {
+    responder.send(wire::encode_response(response));
 }

@@ -9,64 +9,66 @@ use mainstem_transport::{CallError, Service, Transport};
 use openraft::LogIdOptionExt;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Begun, Message, PIECE_BYTES, Pace, Piece, encode_message, encode_piece, row_keys};
+use super::{
+    BeginResponse, CHUNK_BYTES, Chunk, Message, RateLimiter, encode_chunk, encode_message, row_keys,
+};
 use crate::codec::{self, Applied};
 use crate::types::{LogId, NodeId, Vote};
-use crate::wire::{self, Answered, Part, Refusal};
+use crate::wire::{self, PeerResult, Refusal, WireValue};
 
 /// Chunks that are read ahead of sending.
-const AHEAD: usize = 2;
+const READ_AHEAD_CHUNKS: usize = 2;
 /// Time allowed for the receiver to stage one chunk.
-const PIECE_PATIENCE: Duration = Duration::from_secs(15);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time allowed for the receiver to install the complete snapshot.
-const INSTALL_PATIENCE: Duration = Duration::from_secs(600);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A point-in-time view of a group's state, read as a stream of chunks.
-pub struct View {
+pub struct SnapshotView {
     pub applied: Applied,
     /// Approximate size of all live entries, including those that the receiver already has.
     pub log_bytes: u64,
     log: Arc<dyn LogStore>,
     /// Passes the first index to send to the reader thread, which waits for it before producing chunks.
     first: oneshot::Sender<u64>,
-    pieces: mpsc::Receiver<Result<Bytes, StorageError>>,
+    chunks: mpsc::Receiver<Result<Bytes, StorageError>>,
 }
 
 /// Takes a view of the freshly checkpointed rows and their live entries. The entries stay pinned until the view is dropped.
-pub async fn view(
+pub async fn take_view(
     log: Arc<dyn LogStore>,
     state: Arc<dyn StateStore>,
     group: GroupId,
     applied: Applied,
-) -> Result<View, StorageError> {
-    let (pieces, received) = mpsc::channel(AHEAD);
+) -> Result<SnapshotView, StorageError> {
+    let (chunks, received) = mpsc::channel(READ_AHEAD_CHUNKS);
     let (ready, is_ready) = oneshot::channel();
     let (first, wanted) = oneshot::channel();
     let end = applied.last.next_index();
     let source = log.clone();
     #[allow(clippy::disallowed_methods, reason = "one for each replica that lost its way")]
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = read((&*source, &*state, group), end, (ready, wanted), &pieces) {
+        if let Err(error) = read_chunks((&*source, &*state, group), end, (ready, wanted), &chunks) {
             // The transfer may have been cancelled.
-            let _ = pieces.blocking_send(Err(error));
+            let _ = chunks.blocking_send(Err(error));
         }
     });
     // If the reader fails before reporting the size, its error arrives in place of the first chunk.
     let log_bytes = is_ready.await.unwrap_or(u64::MAX);
-    Ok(View {
+    Ok(SnapshotView {
         log_bytes,
         applied,
         log,
         first,
-        pieces: received,
+        chunks: received,
     })
 }
 
-fn read(
+fn read_chunks(
     (log, state, group): (&dyn LogStore, &dyn StateStore, GroupId),
     end: u64,
     (ready, first): (oneshot::Sender<u64>, oneshot::Receiver<u64>),
-    pieces: &mpsc::Sender<Result<Bytes, StorageError>>,
+    chunks: &mpsc::Sender<Result<Bytes, StorageError>>,
 ) -> Result<(), StorageError> {
     let _pin = log.pin(group)?;
     let keys = row_keys(group);
@@ -79,31 +81,31 @@ fn read(
     let Ok(mut next) = first.blocking_recv() else {
         return Ok(());
     };
-    let send = |piece: Piece| pieces.blocking_send(Ok(encode_piece(&piece))).is_ok();
+    let send = |chunk: Chunk| chunks.blocking_send(Ok(encode_chunk(&chunk))).is_ok();
     for gap in gaps {
         while next < gap.start {
-            let live = log.live_entries(group, next..gap.start, PIECE_BYTES)?;
+            let live = log.live_entries(group, next..gap.start, CHUNK_BYTES)?;
             next = live.next.max(next + 1);
-            if !live.entries.is_empty() && !send(Piece::Entries(live.entries)) {
+            if !live.entries.is_empty() && !send(Chunk::Entries(live.entries)) {
                 return Ok(());
             }
         }
         next = next.max(gap.end);
     }
     rows.seek(&keys.start)?;
-    let (mut piece, mut bytes) = (Vec::new(), 0);
+    let (mut chunk, mut bytes) = (Vec::new(), 0);
     while let Some((key, value)) = rows.current() {
         bytes += key.len() + value.len();
-        piece.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-        if bytes >= PIECE_BYTES {
+        chunk.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        if bytes >= CHUNK_BYTES {
             bytes = 0;
-            if !send(Piece::Rows(std::mem::take(&mut piece))) {
+            if !send(Chunk::Rows(std::mem::take(&mut chunk))) {
                 return Ok(());
             }
         }
         rows.next()?;
     }
-    send(Piece::Rows(piece));
+    send(Chunk::Rows(chunk));
     Ok(())
 }
 
@@ -121,35 +123,35 @@ pub enum SendError {
 /// Sends a view at the rate that `limiter` allows. Returns the receiver's vote once it has installed the snapshot, or rejected
 /// it because it knows a newer leader.
 pub async fn send(
-    (transport, pace): (&Transport, &Pace),
+    (transport, limiter): (&Transport, &RateLimiter),
     to: NodeId,
     group: GroupId,
     vote: Vote,
-    mut view: View,
+    mut view: SnapshotView,
 ) -> Result<Vote, SendError> {
     let (session, first) = begin(transport, to, group, vote, &view).await?;
     // If the reader has exited, the chunk channel carries its error.
     let _ = view.first.send(first);
     let mut number = 0;
-    while let Some(piece) = view.pieces.recv().await {
-        let piece = piece?;
-        pace.take(piece.len()).await;
+    while let Some(chunk) = view.chunks.recv().await {
+        let chunk = chunk?;
+        limiter.acquire(chunk.len()).await;
         number += 1;
-        let piece = Message::Piece {
+        let chunk = Message::Chunk {
             group,
             session,
             number,
-            piece,
+            chunk,
         };
-        let _: bool = ask(transport, to, &piece, PIECE_PATIENCE).await?;
+        let _: bool = call(transport, to, &chunk, CHUNK_TIMEOUT).await?;
     }
     let end = Message::End {
         group,
         vote,
         session,
-        pieces: number,
+        chunks: number,
     };
-    ask(transport, to, &end, INSTALL_PATIENCE).await
+    call(transport, to, &end, INSTALL_TIMEOUT).await
 }
 
 /// Starts a transfer. Returns the session number and the first index that the receiver lacks.
@@ -158,17 +160,20 @@ async fn begin(
     to: NodeId,
     group: GroupId,
     vote: Vote,
-    view: &View,
+    view: &SnapshotView,
 ) -> Result<(u64, u64), SendError> {
-    let message = |has_all| Message::Begin {
+    let message = |is_full| Message::Begin {
         group,
         vote,
         applied: view.applied.clone(),
-        has_all,
+        is_full,
     };
-    match ask(transport, to, &message(false), PIECE_PATIENCE).await {
-        Ok(Begun { session, held }) if held.is_none_or(|held| may_have(&*view.log, group, held)) => {
-            return Ok((session, held.next_index()));
+    match call(transport, to, &message(false), CHUNK_TIMEOUT).await {
+        Ok(BeginResponse {
+            session,
+            have_through,
+        }) if have_through.is_none_or(|have_through| matches_local_log(&*view.log, group, have_through)) => {
+            return Ok((session, have_through.next_index()));
         }
         Ok(_) => tracing::error!(
             group = group.0,
@@ -179,26 +184,26 @@ async fn begin(
         Err(SendError::Refused(Refusal::Malformed)) => {}
         Err(error) => return Err(error),
     }
-    let session = ask(transport, to, &message(true), PIECE_PATIENCE).await?;
+    let session = call(transport, to, &message(true), CHUNK_TIMEOUT).await?;
     Ok((session, 0))
 }
 
 /// Whether this log agrees with the receiver's entry `id`. An entry that was cleaned away counts as a match.
-fn may_have(log: &dyn LogStore, group: GroupId, id: LogId) -> bool {
+fn matches_local_log(log: &dyn LogStore, group: GroupId, id: LogId) -> bool {
     match log.get(group, id.index) {
         Ok(entry) => codec::decode_entry_id(id.index, &entry) == Ok(id),
         Err(error) => matches!(error, StorageError::Missing { .. }),
     }
 }
 
-async fn ask<T: Part>(
+async fn call<T: WireValue>(
     transport: &Transport,
     to: NodeId,
     message: &Message,
     timeout: Duration,
 ) -> Result<T, SendError> {
-    let pieces = encode_message(message);
-    let answer = transport.call(to, Service::Snapshot, pieces, timeout).await?;
-    let answer: Answered<T> = wire::decode_answer(&answer).map_err(|_| CallError::Lost)?;
-    Ok(answer?)
+    let parts = encode_message(message);
+    let response = transport.call(to, Service::Snapshot, parts, timeout).await?;
+    let response: PeerResult<T> = wire::decode_response(&response).map_err(|_| CallError::Lost)?;
+    Ok(response?)
 }

@@ -10,18 +10,18 @@ use openraft::raft::{
 };
 
 use crate::codec::{
-    CUT, Malformed, get_bool, get_count, get_entry_head, get_optional, get_u64, get_version, get_vote,
-    make_entry, put_count, put_entry_head, put_optional, put_vote, versioned, whole,
+    Malformed, TRUNCATED, expect_end, get_bool, get_count, get_entry_head, get_optional_log_id, get_u64,
+    get_version, get_vote, make_entry, put_count, put_entry_head, put_optional_log_id, put_vote, versioned,
 };
-use crate::recall::{Known, Memory};
+use crate::rejoin::{MemoryState, ReplicaStatus};
 use crate::types::{LogId, Types, Vote};
 
 /// Maximum entries or heartbeats per message.
 const MAX_ELEMENTS: usize = 65_536;
 
-pub type Append = AppendEntriesRequest<Types>;
+pub type AppendRequest = AppendEntriesRequest<Types>;
 /// A follower's response to an append or a heartbeat.
-pub type Appended = AppendEntriesResponse<Types>;
+pub type AppendResponse = AppendEntriesResponse<Types>;
 
 /// The reason that a peer did not process a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,14 +34,14 @@ pub enum Refusal {
     #[error("peer is not the leader of the group")]
     NotLeader = 3,
     #[error("request to the group timed out")]
-    Late = 4,
+    TimedOut = 4,
     #[error("peer cannot decode the message")]
     Malformed = 5,
 }
 
 /// A leader's heartbeat for one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Beat {
+pub struct Heartbeat {
     pub group: GroupId,
     pub vote: Vote,
     pub prev: Option<LogId>,
@@ -52,13 +52,13 @@ pub struct Beat {
 
 /// A request sent on the heartbeat stream, so that it does not queue behind appends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum ControlRequest {
     /// Heartbeats of the groups that the sender leads and the receiver follows.
-    Beats(Vec<Beat>),
+    Heartbeats(Vec<Heartbeat>),
     Vote {
         group: GroupId,
         request: VoteRequest<Types>,
-        is_pre: bool,
+        is_pre_vote: bool,
     },
     Transfer {
         group: GroupId,
@@ -67,332 +67,338 @@ pub enum Ask {
     /// Requests the index that a linearizable read must wait for.
     ReadIndex(GroupId),
     /// Requests a replica's vote and last log ID, for a peer that has lost its state.
-    Known(GroupId),
+    ReplicaStatus(GroupId),
     /// Requests the groups that the receiver leads, and the sender's acknowledged position in each.
-    Led,
+    LeaderReports,
     /// Asks the followers to quiesce if their state matches the leader's.
-    Rest(Vec<Beat>),
+    Quiesce(Vec<Heartbeat>),
 }
 
-const BEATS: u8 = 1;
+const HEARTBEATS: u8 = 1;
 const VOTE: u8 = 2;
 const PRE_VOTE: u8 = 3;
 const TRANSFER: u8 = 4;
 const READ_INDEX: u8 = 5;
-const KNOWN: u8 = 6;
-const LED: u8 = 7;
-const REST: u8 = 8;
+const REPLICA_STATUS: u8 = 6;
+const LEADER_REPORTS: u8 = 7;
+const QUIESCE: u8 = 8;
 
 /// Encodes an append as a header followed by each entry's data.
-pub fn encode_append(group: GroupId, append: &Append) -> Vec<Bytes> {
+pub fn encode_append(group: GroupId, append: &AppendRequest) -> Vec<Bytes> {
     let mut head = versioned(128 + append.entries.len() * 24);
     head.put_u32_le(group.0);
     put_vote(&mut head, &append.vote);
-    put_optional(&mut head, append.prev_log_id.as_ref());
-    put_optional(&mut head, append.leader_commit.as_ref());
+    put_optional_log_id(&mut head, append.prev_log_id.as_ref());
+    put_optional_log_id(&mut head, append.leader_commit.as_ref());
     put_count(&mut head, append.entries.len());
-    let mut pieces = vec![Bytes::new()];
+    let mut parts = vec![Bytes::new()];
     for entry in &append.entries {
-        pieces.push(put_entry_head(&mut head, entry));
+        parts.push(put_entry_head(&mut head, entry));
     }
-    pieces[0] = head.freeze();
-    pieces
+    parts[0] = head.freeze();
+    parts
 }
 
 /// Decodes an append without copying the entries' data.
-pub fn decode_append(message: &Bytes) -> Result<(GroupId, Append), Malformed> {
-    let from = &mut &message[..];
-    get_version(from)?;
-    let group = get_group(from)?;
-    let vote = get_vote(from)?;
-    let prev_log_id = get_optional(from)?;
-    let leader_commit = get_optional(from)?;
-    let heads = (0..get_count(from, MAX_ELEMENTS)?)
-        .map(|_| get_entry_head(from))
+pub fn decode_append(message: &Bytes) -> Result<(GroupId, AppendRequest), Malformed> {
+    let input = &mut &message[..];
+    get_version(input)?;
+    let group = get_group(input)?;
+    let vote = get_vote(input)?;
+    let prev_log_id = get_optional_log_id(input)?;
+    let leader_commit = get_optional_log_id(input)?;
+    let heads = (0..get_count(input, MAX_ELEMENTS)?)
+        .map(|_| get_entry_head(input))
         .collect::<Result<Vec<_>, _>>()?;
-    let mut at = message.len() - from.len();
+    let mut at = message.len() - input.len();
     let mut entries = Vec::with_capacity(heads.len());
     for (index, (length, trailer)) in (prev_log_id.next_index()..).zip(heads) {
         let end = at.checked_add(length).filter(|end| *end <= message.len());
-        let end = end.ok_or(CUT)?;
+        let end = end.ok_or(TRUNCATED)?;
         entries.push(make_entry(index, message.slice(at..end), &trailer)?);
         at = end;
     }
-    let append = Append {
+    let append = AppendRequest {
         vote,
         prev_log_id,
         entries,
         leader_commit,
     };
-    whole((group, append), &message[at..])
+    expect_end((group, append), &message[at..])
 }
 
-pub fn encode_ask(ask: &Ask) -> Bytes {
+pub fn encode_control(control: &ControlRequest) -> Bytes {
     let mut buffer = versioned(64);
-    match ask {
-        Ask::Beats(beats) => put_beats(&mut buffer, BEATS, beats),
-        Ask::Rest(beats) => put_beats(&mut buffer, REST, beats),
-        Ask::Vote {
+    match control {
+        ControlRequest::Heartbeats(heartbeats) => put_heartbeats(&mut buffer, HEARTBEATS, heartbeats),
+        ControlRequest::Quiesce(heartbeats) => put_heartbeats(&mut buffer, QUIESCE, heartbeats),
+        ControlRequest::Vote {
             group,
             request,
-            is_pre,
+            is_pre_vote,
         } => {
-            buffer.put_u8(if *is_pre { PRE_VOTE } else { VOTE });
+            buffer.put_u8(if *is_pre_vote { PRE_VOTE } else { VOTE });
             buffer.put_u32_le(group.0);
             put_vote(&mut buffer, &request.vote);
-            put_optional(&mut buffer, request.last_log_id.as_ref());
+            put_optional_log_id(&mut buffer, request.last_log_id.as_ref());
             buffer.put_u8(u8::from(request.leadership_transfer));
         }
-        Ask::Transfer { group, request } => {
+        ControlRequest::Transfer { group, request } => {
             buffer.put_u8(TRANSFER);
             buffer.put_u32_le(group.0);
             put_vote(&mut buffer, request.from_leader());
             buffer.put_u64_le(*request.to_node_id());
-            put_optional(&mut buffer, request.last_log_id());
+            put_optional_log_id(&mut buffer, request.last_log_id());
         }
-        Ask::ReadIndex(group) => {
+        ControlRequest::ReadIndex(group) => {
             buffer.put_u8(READ_INDEX);
             buffer.put_u32_le(group.0);
         }
-        Ask::Known(group) => {
-            buffer.put_u8(KNOWN);
+        ControlRequest::ReplicaStatus(group) => {
+            buffer.put_u8(REPLICA_STATUS);
             buffer.put_u32_le(group.0);
         }
-        Ask::Led => buffer.put_u8(LED),
+        ControlRequest::LeaderReports => buffer.put_u8(LEADER_REPORTS),
     }
     buffer.freeze()
 }
 
-pub fn decode_ask(mut message: &[u8]) -> Result<Ask, Malformed> {
-    let from = &mut message;
-    get_version(from)?;
-    let ask = match get_u8(from)? {
-        BEATS => Ask::Beats(get_beats(from)?),
-        REST => Ask::Rest(get_beats(from)?),
-        kind @ (VOTE | PRE_VOTE) => Ask::Vote {
-            group: get_group(from)?,
+pub fn decode_control(mut message: &[u8]) -> Result<ControlRequest, Malformed> {
+    let input = &mut message;
+    get_version(input)?;
+    let control = match get_u8(input)? {
+        HEARTBEATS => ControlRequest::Heartbeats(get_heartbeats(input)?),
+        QUIESCE => ControlRequest::Quiesce(get_heartbeats(input)?),
+        kind @ (VOTE | PRE_VOTE) => ControlRequest::Vote {
+            group: get_group(input)?,
             request: VoteRequest {
-                vote: get_vote(from)?,
-                last_log_id: get_optional(from)?,
-                leadership_transfer: get_bool(from)?,
+                vote: get_vote(input)?,
+                last_log_id: get_optional_log_id(input)?,
+                leadership_transfer: get_bool(input)?,
             },
-            is_pre: kind == PRE_VOTE,
+            is_pre_vote: kind == PRE_VOTE,
         },
-        TRANSFER => Ask::Transfer {
-            group: get_group(from)?,
-            request: TransferLeaderRequest::new(get_vote(from)?, get_u64(from)?, get_optional(from)?),
+        TRANSFER => ControlRequest::Transfer {
+            group: get_group(input)?,
+            request: TransferLeaderRequest::new(
+                get_vote(input)?,
+                get_u64(input)?,
+                get_optional_log_id(input)?,
+            ),
         },
-        READ_INDEX => Ask::ReadIndex(get_group(from)?),
-        KNOWN => Ask::Known(get_group(from)?),
-        LED => Ask::Led,
+        READ_INDEX => ControlRequest::ReadIndex(get_group(input)?),
+        REPLICA_STATUS => ControlRequest::ReplicaStatus(get_group(input)?),
+        LEADER_REPORTS => ControlRequest::LeaderReports,
         _ => return Err(Malformed("unknown request type")),
     };
-    whole(ask, from)
+    expect_end(control, input)
 }
 
-fn put_beats(buffer: &mut BytesMut, kind: u8, beats: &[Beat]) {
+fn put_heartbeats(buffer: &mut BytesMut, kind: u8, heartbeats: &[Heartbeat]) {
     buffer.put_u8(kind);
-    put_count(buffer, beats.len());
-    beats.iter().for_each(|beat| put_beat(buffer, beat));
+    put_count(buffer, heartbeats.len());
+    heartbeats
+        .iter()
+        .for_each(|heartbeat| put_heartbeat(buffer, heartbeat));
 }
 
-fn get_beats(from: &mut &[u8]) -> Result<Vec<Beat>, Malformed> {
-    (0..get_count(from, MAX_ELEMENTS)?)
-        .map(|_| get_beat(from))
+fn get_heartbeats(input: &mut &[u8]) -> Result<Vec<Heartbeat>, Malformed> {
+    (0..get_count(input, MAX_ELEMENTS)?)
+        .map(|_| get_heartbeat(input))
         .collect()
 }
 
-fn put_beat(buffer: &mut BytesMut, beat: &Beat) {
-    buffer.put_u32_le(beat.group.0);
-    put_vote(buffer, &beat.vote);
-    put_optional(buffer, beat.prev.as_ref());
-    put_optional(buffer, beat.commit.as_ref());
-    buffer.put_u64_le(beat.floor);
+fn put_heartbeat(buffer: &mut BytesMut, heartbeat: &Heartbeat) {
+    buffer.put_u32_le(heartbeat.group.0);
+    put_vote(buffer, &heartbeat.vote);
+    put_optional_log_id(buffer, heartbeat.prev.as_ref());
+    put_optional_log_id(buffer, heartbeat.commit.as_ref());
+    buffer.put_u64_le(heartbeat.floor);
 }
 
-fn get_beat(from: &mut &[u8]) -> Result<Beat, Malformed> {
-    Ok(Beat {
-        group: get_group(from)?,
-        vote: get_vote(from)?,
-        prev: get_optional(from)?,
-        commit: get_optional(from)?,
-        floor: get_u64(from)?,
+fn get_heartbeat(input: &mut &[u8]) -> Result<Heartbeat, Malformed> {
+    Ok(Heartbeat {
+        group: get_group(input)?,
+        vote: get_vote(input)?,
+        prev: get_optional_log_id(input)?,
+        commit: get_optional_log_id(input)?,
+        floor: get_u64(input)?,
     })
 }
 
-fn get_u8(from: &mut &[u8]) -> Result<u8, Malformed> {
-    from.try_get_u8().map_err(|_| CUT)
+fn get_u8(input: &mut &[u8]) -> Result<u8, Malformed> {
+    input.try_get_u8().map_err(|_| TRUNCATED)
 }
 
-fn get_group(from: &mut &[u8]) -> Result<GroupId, Malformed> {
-    from.try_get_u32_le().map(GroupId).map_err(|_| CUT)
+fn get_group(input: &mut &[u8]) -> Result<GroupId, Malformed> {
+    input.try_get_u32_le().map(GroupId).map_err(|_| TRUNCATED)
 }
 
 /// A peer's response, or its reason for refusing the request.
-pub type Answered<T> = Result<T, Refusal>;
+pub type PeerResult<T> = Result<T, Refusal>;
 
 /// A value that can be encoded in a response.
-pub trait Part: Sized {
+pub trait WireValue: Sized {
     fn put(&self, buffer: &mut BytesMut);
-    fn get(from: &mut &[u8]) -> Result<Self, Malformed>;
+    fn get(input: &mut &[u8]) -> Result<Self, Malformed>;
 }
 
-pub fn encode_answer<T: Part>(answer: &Answered<T>) -> Bytes {
+pub fn encode_response<T: WireValue>(response: &PeerResult<T>) -> Bytes {
     let mut buffer = versioned(64);
-    answer.put(&mut buffer);
+    response.put(&mut buffer);
     buffer.freeze()
 }
 
-pub fn decode_answer<T: Part>(mut message: &[u8]) -> Result<Answered<T>, Malformed> {
-    let from = &mut message;
-    get_version(from)?;
-    let answer = Answered::get(from)?;
-    whole(answer, from)
+pub fn decode_response<T: WireValue>(mut message: &[u8]) -> Result<PeerResult<T>, Malformed> {
+    let input = &mut message;
+    get_version(input)?;
+    let response = PeerResult::get(input)?;
+    expect_end(response, input)
 }
 
-impl<T: Part> Part for Answered<T> {
+impl<T: WireValue> WireValue for PeerResult<T> {
     fn put(&self, buffer: &mut BytesMut) {
         match self {
-            Ok(answer) => {
+            Ok(response) => {
                 buffer.put_u8(0);
-                answer.put(buffer);
+                response.put(buffer);
             }
             Err(refusal) => buffer.put_u8(*refusal as u8),
         }
     }
 
-    fn get(from: &mut &[u8]) -> Result<Self, Malformed> {
-        Ok(match get_u8(from)? {
-            0 => Ok(T::get(from)?),
+    fn get(input: &mut &[u8]) -> Result<Self, Malformed> {
+        Ok(match get_u8(input)? {
+            0 => Ok(T::get(input)?),
             1 => Err(Refusal::NoGroup),
             2 => Err(Refusal::Stopped),
             3 => Err(Refusal::NotLeader),
-            4 => Err(Refusal::Late),
+            4 => Err(Refusal::TimedOut),
             5 => Err(Refusal::Malformed),
             _ => return Err(Malformed("unknown rejection code")),
         })
     }
 }
 
-impl<T: Part> Part for Vec<T> {
+impl<T: WireValue> WireValue for Vec<T> {
     fn put(&self, buffer: &mut BytesMut) {
         put_count(buffer, self.len());
         self.iter().for_each(|one| one.put(buffer));
     }
 
-    fn get(from: &mut &[u8]) -> Result<Self, Malformed> {
-        (0..get_count(from, MAX_ELEMENTS)?)
-            .map(|_| T::get(from))
+    fn get(input: &mut &[u8]) -> Result<Self, Malformed> {
+        (0..get_count(input, MAX_ELEMENTS)?)
+            .map(|_| T::get(input))
             .collect()
     }
 }
 
-impl Part for Known {
+impl WireValue for ReplicaStatus {
     fn put(&self, buffer: &mut BytesMut) {
         match &self.memory {
-            Memory::Whole => buffer.put_u8(0),
-            Memory::Blank => buffer.put_u8(1),
-            Memory::Waits(needed) => {
+            MemoryState::Intact => buffer.put_u8(0),
+            MemoryState::Blank => buffer.put_u8(1),
+            MemoryState::CatchingUp(needed) => {
                 buffer.put_u8(2);
-                put_optional(buffer, Some(needed));
+                put_optional_log_id(buffer, Some(needed));
             }
         }
-        put_optional(buffer, self.last.as_ref());
+        put_optional_log_id(buffer, self.last.as_ref());
         buffer.put_u8(u8::from(self.vote.is_some()));
         if let Some(vote) = &self.vote {
             put_vote(buffer, vote);
         }
     }
 
-    fn get(from: &mut &[u8]) -> Result<Self, Malformed> {
-        Ok(Known {
-            memory: match get_u8(from)? {
-                0 => Memory::Whole,
-                1 => Memory::Blank,
-                2 => Memory::Waits(get_optional(from)?.ok_or(CUT)?),
+    fn get(input: &mut &[u8]) -> Result<Self, Malformed> {
+        Ok(ReplicaStatus {
+            memory: match get_u8(input)? {
+                0 => MemoryState::Intact,
+                1 => MemoryState::Blank,
+                2 => MemoryState::CatchingUp(get_optional_log_id(input)?.ok_or(TRUNCATED)?),
                 _ => return Err(Malformed("unknown in-memory replica state")),
             },
-            last: get_optional(from)?,
-            vote: match get_bool(from)? {
-                true => Some(get_vote(from)?),
+            last: get_optional_log_id(input)?,
+            vote: match get_bool(input)? {
+                true => Some(get_vote(input)?),
                 false => None,
             },
         })
     }
 }
 
-impl Part for Appended {
+impl WireValue for AppendResponse {
     fn put(&self, buffer: &mut BytesMut) {
         match self {
-            Appended::Success => buffer.put_u8(0),
-            Appended::PartialSuccess(last) => {
+            AppendResponse::Success => buffer.put_u8(0),
+            AppendResponse::PartialSuccess(last) => {
                 buffer.put_u8(1);
-                put_optional(buffer, last.as_ref());
+                put_optional_log_id(buffer, last.as_ref());
             }
-            Appended::Conflict => buffer.put_u8(2),
-            Appended::HigherVote(vote) => {
+            AppendResponse::Conflict => buffer.put_u8(2),
+            AppendResponse::HigherVote(vote) => {
                 buffer.put_u8(3);
                 put_vote(buffer, vote);
             }
         }
     }
 
-    fn get(from: &mut &[u8]) -> Result<Self, Malformed> {
-        Ok(match get_u8(from)? {
-            0 => Appended::Success,
-            1 => Appended::PartialSuccess(get_optional(from)?),
-            2 => Appended::Conflict,
-            3 => Appended::HigherVote(get_vote(from)?),
+    fn get(input: &mut &[u8]) -> Result<Self, Malformed> {
+        Ok(match get_u8(input)? {
+            0 => AppendResponse::Success,
+            1 => AppendResponse::PartialSuccess(get_optional_log_id(input)?),
+            2 => AppendResponse::Conflict,
+            3 => AppendResponse::HigherVote(get_vote(input)?),
             _ => return Err(Malformed("unknown AppendEntries response")),
         })
     }
 }
 
-impl Part for VoteResponse<Types> {
+impl WireValue for VoteResponse<Types> {
     fn put(&self, buffer: &mut BytesMut) {
         put_vote(buffer, &self.vote);
         buffer.put_u8(u8::from(self.vote_granted));
-        put_optional(buffer, self.last_log_id.as_ref());
+        put_optional_log_id(buffer, self.last_log_id.as_ref());
     }
 
-    fn get(from: &mut &[u8]) -> Result<Self, Malformed> {
+    fn get(input: &mut &[u8]) -> Result<Self, Malformed> {
         Ok(VoteResponse {
-            vote: get_vote(from)?,
-            vote_granted: get_bool(from)?,
-            last_log_id: get_optional(from)?,
+            vote: get_vote(input)?,
+            vote_granted: get_bool(input)?,
+            last_log_id: get_optional_log_id(input)?,
         })
     }
 }
 
-impl Part for Vote {
+impl WireValue for Vote {
     fn put(&self, buffer: &mut BytesMut) {
         put_vote(buffer, self);
     }
 
-    fn get(from: &mut &[u8]) -> Result<Self, Malformed> {
-        get_vote(from)
+    fn get(input: &mut &[u8]) -> Result<Self, Malformed> {
+        get_vote(input)
     }
 }
 
 /// A read index or snapshot session number.
-impl Part for u64 {
+impl WireValue for u64 {
     fn put(&self, buffer: &mut BytesMut) {
         buffer.put_u64_le(*self);
     }
 
-    fn get(from: &mut &[u8]) -> Result<Self, Malformed> {
-        get_u64(from)
+    fn get(input: &mut &[u8]) -> Result<Self, Malformed> {
+        get_u64(input)
     }
 }
 
 /// Whether the request was accepted.
-impl Part for bool {
+impl WireValue for bool {
     fn put(&self, buffer: &mut BytesMut) {
         buffer.put_u8(u8::from(*self));
     }
 
-    fn get(from: &mut &[u8]) -> Result<Self, Malformed> {
-        get_bool(from)
+    fn get(input: &mut &[u8]) -> Result<Self, Malformed> {
+        get_bool(input)
     }
 }
 

@@ -3,7 +3,7 @@ use openraft::{BasicNode, EntryPayload};
 use proptest::prelude::*;
 
 use super::*;
-use crate::rollback::Led;
+use crate::rollback::LeaderReport;
 use crate::types::{Data, Entry, LeaderId, Membership};
 
 fn log_id() -> impl Strategy<Value = LogId> {
@@ -32,7 +32,7 @@ fn payload() -> impl Strategy<Value = EntryPayload<Data, u64, BasicNode>> {
     ]
 }
 
-fn append() -> impl Strategy<Value = Append> {
+fn append() -> impl Strategy<Value = AppendRequest> {
     let entries = prop::collection::vec((any::<(u64, u64)>(), payload()), 0..6);
     (
         vote(),
@@ -40,7 +40,7 @@ fn append() -> impl Strategy<Value = Append> {
         prop::option::of(log_id()),
         entries,
     )
-        .prop_map(|(vote, prev_log_id, leader_commit, entries)| Append {
+        .prop_map(|(vote, prev_log_id, leader_commit, entries)| AppendRequest {
             vote,
             prev_log_id,
             leader_commit,
@@ -53,9 +53,9 @@ fn append() -> impl Strategy<Value = Append> {
         })
 }
 
-fn beat() -> impl Strategy<Value = Beat> {
+fn heartbeat() -> impl Strategy<Value = Heartbeat> {
     let ids = (prop::option::of(log_id()), prop::option::of(log_id()));
-    (any::<u32>(), vote(), ids, any::<u64>()).prop_map(|(group, vote, (prev, commit), floor)| Beat {
+    (any::<u32>(), vote(), ids, any::<u64>()).prop_map(|(group, vote, (prev, commit), floor)| Heartbeat {
         group: GroupId(group),
         vote,
         prev,
@@ -64,43 +64,45 @@ fn beat() -> impl Strategy<Value = Beat> {
     })
 }
 
-fn ask() -> impl Strategy<Value = Ask> {
+fn control_request() -> impl Strategy<Value = ControlRequest> {
     let last = || prop::option::of(log_id());
     prop_oneof![
-        prop::collection::vec(beat(), 0..5).prop_map(Ask::Beats),
-        prop::collection::vec(beat(), 0..5).prop_map(Ask::Rest),
+        prop::collection::vec(heartbeat(), 0..5).prop_map(ControlRequest::Heartbeats),
+        prop::collection::vec(heartbeat(), 0..5).prop_map(ControlRequest::Quiesce),
         (any::<u32>(), vote(), last(), any::<(bool, bool)>()).prop_map(
             |(group, vote, last, (transfer, is_pre))| {
-                Ask::Vote {
+                ControlRequest::Vote {
                     group: GroupId(group),
                     request: VoteRequest {
                         vote,
                         last_log_id: last,
                         leadership_transfer: transfer,
                     },
-                    is_pre,
+                    is_pre_vote: is_pre,
                 }
             }
         ),
-        (any::<u32>(), vote(), any::<u64>(), last()).prop_map(|(group, vote, to, last)| Ask::Transfer {
-            group: GroupId(group),
-            request: TransferLeaderRequest::new(vote, to, last),
+        (any::<u32>(), vote(), any::<u64>(), last()).prop_map(|(group, vote, to, last)| {
+            ControlRequest::Transfer {
+                group: GroupId(group),
+                request: TransferLeaderRequest::new(vote, to, last),
+            }
         }),
-        any::<u32>().prop_map(|group| Ask::ReadIndex(GroupId(group))),
-        Just(Ask::Led),
+        any::<u32>().prop_map(|group| ControlRequest::ReadIndex(GroupId(group))),
+        Just(ControlRequest::LeaderReports),
     ]
 }
 
-fn appended() -> impl Strategy<Value = Answered<Appended>> {
+fn append_response() -> impl Strategy<Value = PeerResult<AppendResponse>> {
     prop_oneof![
-        Just(Ok(Appended::Success)),
-        prop::option::of(log_id()).prop_map(|last| Ok(Appended::PartialSuccess(last))),
-        Just(Ok(Appended::Conflict)),
-        vote().prop_map(|vote| Ok(Appended::HigherVote(vote))),
+        Just(Ok(AppendResponse::Success)),
+        prop::option::of(log_id()).prop_map(|last| Ok(AppendResponse::PartialSuccess(last))),
+        Just(Ok(AppendResponse::Conflict)),
+        vote().prop_map(|vote| Ok(AppendResponse::HigherVote(vote))),
         Just(Err(Refusal::NoGroup)),
         Just(Err(Refusal::Stopped)),
         Just(Err(Refusal::NotLeader)),
-        Just(Err(Refusal::Late)),
+        Just(Err(Refusal::TimedOut)),
         Just(Err(Refusal::Malformed)),
     ]
 }
@@ -119,35 +121,35 @@ proptest! {
     }
 
     #[test]
-    fn questions_round_trip(ask in ask()) {
-        let message = encode_ask(&ask);
-        prop_assert_eq!(decode_ask(&message).unwrap(), ask);
-        prop_assert!(decode_ask(&message[..message.len() - 1]).is_err());
+    fn control_requests_round_trip(ask in control_request()) {
+        let message = encode_control(&ask);
+        prop_assert_eq!(decode_control(&message).unwrap(), ask);
+        prop_assert!(decode_control(&message[..message.len() - 1]).is_err());
     }
 
     #[test]
-    fn answers_round_trip(one in appended(), some in prop::collection::vec(appended(), 0..5),
+    fn responses_round_trip(one in append_response(), some in prop::collection::vec(append_response(), 0..5),
                           vote in vote(), granted: bool, last in prop::option::of(log_id()), index: u64) {
-        let led = Led { group: GroupId(index as u32), vote, is_well: granted, acknowledged: last };
+        let led = LeaderReport { group: GroupId(index as u32), vote, has_quorum: granted, acknowledged: last };
         let led = Ok(vec![led; some.len()]);
-        prop_assert_eq!(decode_answer(&encode_answer(&led)).unwrap(), led);
-        prop_assert_eq!(decode_answer(&encode_answer(&one)).unwrap(), one);
+        prop_assert_eq!(decode_response(&encode_response(&led)).unwrap(), led);
+        prop_assert_eq!(decode_response(&encode_response(&one)).unwrap(), one);
         let some = Ok(some);
-        prop_assert_eq!(decode_answer(&encode_answer(&some)).unwrap(), some);
+        prop_assert_eq!(decode_response(&encode_response(&some)).unwrap(), some);
         let vote = Ok(VoteResponse { vote, vote_granted: granted, last_log_id: last });
-        prop_assert_eq!(decode_answer(&encode_answer(&vote)).unwrap(), vote);
-        prop_assert_eq!(decode_answer(&encode_answer(&Ok(index))).unwrap(), Ok(index));
-        prop_assert_eq!(decode_answer(&encode_answer(&Ok(granted))).unwrap(), Ok(granted));
+        prop_assert_eq!(decode_response(&encode_response(&vote)).unwrap(), vote);
+        prop_assert_eq!(decode_response(&encode_response(&Ok(index))).unwrap(), Ok(index));
+        prop_assert_eq!(decode_response(&encode_response(&Ok(granted))).unwrap(), Ok(granted));
     }
 
     #[test]
-    fn other_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..120)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..120)) {
         let message = Bytes::from(bytes);
         let _ = decode_append(&message);
-        let _ = decode_ask(&message);
-        let _ = decode_answer::<Appended>(&message);
-        let _ = decode_answer::<Vec<Answered<Appended>>>(&message);
-        let _ = decode_answer::<VoteResponse<Types>>(&message);
+        let _ = decode_control(&message);
+        let _ = decode_response::<AppendResponse>(&message);
+        let _ = decode_response::<Vec<PeerResult<AppendResponse>>>(&message);
+        let _ = decode_response::<VoteResponse<Types>>(&message);
     }
 }
 
@@ -156,7 +158,7 @@ fn data_is_not_copied_on_either_side() {
     let data = Bytes::from(vec![7; 1000]);
     let at = data.as_ptr();
     let id = LogId::new(LeaderId { term: 1, node_id: 1 }, 0);
-    let append = Append {
+    let append = AppendRequest {
         vote: Vote {
             leader_id: LeaderId { term: 1, node_id: 1 },
             committed: true,
@@ -165,9 +167,9 @@ fn data_is_not_copied_on_either_side() {
         leader_commit: None,
         entries: vec![Entry::new(id, EntryPayload::Normal(Data(data)))],
     };
-    let pieces = encode_append(GroupId(1), &append);
-    assert_eq!(pieces[1].as_ptr(), at);
-    let message = Bytes::from(pieces.concat());
+    let parts = encode_append(GroupId(1), &append);
+    assert_eq!(parts[1].as_ptr(), at);
+    let message = Bytes::from(parts.concat());
     let (_, received) = decode_append(&message).unwrap();
     let EntryPayload::Normal(Data(data)) = &received.entries[0].payload else {
         panic!("data");

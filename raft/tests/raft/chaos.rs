@@ -10,9 +10,9 @@ use crate::sim::net::Net;
 use mainstem_raft::{Options, ProposeError};
 
 /// A deterministic xorshift generator.
-struct Seeded(u64);
+struct Xorshift(u64);
 
-impl Seeded {
+impl Xorshift {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -53,16 +53,19 @@ impl Proposed {
     }
 
     fn check(&self, numbers: &[u64], seed: u64) {
-        let there: BTreeSet<u64> = numbers.iter().copied().collect();
+        let applied: BTreeSet<u64> = numbers.iter().copied().collect();
         assert_eq!(
-            there.len(),
+            applied.len(),
             numbers.len(),
             "something is there twice, seed {seed}"
         );
-        let lost: Vec<_> = self.acknowledged.difference(&there).collect();
+        let lost: Vec<_> = self.acknowledged.difference(&applied).collect();
         assert!(lost.is_empty(), "lost {lost:?}, seed {seed}");
-        let revived: Vec<_> = self.refused.intersection(&there).collect();
-        assert!(revived.is_empty(), "refused, and there: {revived:?}, seed {seed}");
+        let wrongly_applied: Vec<_> = self.refused.intersection(&applied).collect();
+        assert!(
+            wrongly_applied.is_empty(),
+            "refused, and there: {wrongly_applied:?}, seed {seed}"
+        );
     }
 }
 
@@ -71,13 +74,13 @@ fn options() -> Options {
         dirty_bytes: 400,
         snapshot_bytes: 800,
         // Short enough for the group to quiesce between steps.
-        rest_after: Duration::from_millis(50),
+        quiesce_after: Duration::from_millis(50),
         ..Options::default()
     }
 }
 
 async fn run(mut cluster: Cluster, seed: u64, steps: u64) {
-    let mut random = Seeded(seed);
+    let mut random = Xorshift(seed);
     let voters = cluster.nodes.len() as u64;
     let mut down: BTreeMap<u64, Disk> = BTreeMap::new();
     let mut proposed = Proposed::default();
@@ -92,7 +95,7 @@ async fn run(mut cluster: Cluster, seed: u64, steps: u64) {
                 let disk = down.remove(&id).unwrap();
                 cluster.launch(id, disk).await;
             }
-            3 => cluster.cut(&[id]),
+            3 => cluster.partition(&[id]),
             4 => cluster.heal(),
             6 => cluster.slow_down(id, Duration::from_millis(random.below(1000))),
             _ => {
@@ -114,8 +117,8 @@ async fn run(mut cluster: Cluster, seed: u64, steps: u64) {
     for (id, disk) in down {
         cluster.launch(id, disk).await;
     }
-    cluster.at_rest().await;
-    let numbers = cluster.settled().await;
+    cluster.wait_idle().await;
+    let numbers = cluster.converged().await;
     proposed.check(&numbers, seed);
     assert!(
         !proposed.acknowledged.is_empty(),
@@ -152,7 +155,7 @@ fn simulated_nodes_lose_nothing() {
     for seed in seeds(50) {
         let simulated = Simulated {
             net: Net::new(Duration::from_micros(seed % 3000)),
-            sync: Duration::from_micros(seed % 5000),
+            fsync_latency: Duration::from_micros(seed % 5000),
             seed,
         };
         let voters = if seed % 2 == 0 { 3 } else { 5 };

@@ -4,27 +4,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::sim::Disk;
-use crate::sim::ledger::Ledger;
+use crate::sim::list_machine::ListMachine;
 use bytes::Bytes;
 use mainstem_raft::{Group, Groups, Options};
-use mainstem_storage::{GroupId, Kept};
+use mainstem_storage::{Durability, GroupId};
 use proptest::prelude::*;
 
 const GROUP: GroupId = GroupId(3);
 
 /// One run of the node, from the disk that the previous run left until the next crash.
 #[derive(Clone, Debug)]
-struct Life {
+struct CrashPlan {
     /// Disk steps before the crash.
     steps: u64,
     /// Percentage of unsynced log operations and of unflushed row batches that survive the crash.
     keep: (usize, usize),
 }
 
-fn lives() -> impl Strategy<Value = Vec<Life>> {
-    let life = (1u64..120, 0usize..=100, 0usize..=100);
+fn plans() -> impl Strategy<Value = Vec<CrashPlan>> {
+    let plan = (1u64..120, 0usize..=100, 0usize..=100);
     prop::collection::vec(
-        life.prop_map(|(steps, log, rows)| Life {
+        plan.prop_map(|(steps, log, rows)| CrashPlan {
             steps,
             keep: (log, rows),
         }),
@@ -32,7 +32,7 @@ fn lives() -> impl Strategy<Value = Vec<Life>> {
     )
 }
 
-async fn start(disk: &Disk) -> (Arc<Group>, Arc<Ledger>) {
+async fn start(disk: &Disk) -> (Arc<Group>, Arc<ListMachine>) {
     let options = Options {
         node_id: 1,
         dirty_bytes: 80,
@@ -40,10 +40,10 @@ async fn start(disk: &Disk) -> (Arc<Group>, Arc<Ledger>) {
         ..Options::default()
     };
     let groups = Groups::new(Arc::new(disk.clone()), Arc::new(disk.clone()), options, None).unwrap();
-    let opening = groups.open(GROUP, Kept::Synced).unwrap();
-    let ledger = Ledger::open(GROUP, disk);
-    let group = opening.start(ledger.clone()).await.unwrap();
-    (group, ledger)
+    let pending = groups.open(GROUP, Durability::Synced).unwrap();
+    let machine = ListMachine::open(GROUP, disk);
+    let group = pending.start(machine.clone()).await.unwrap();
+    (group, machine)
 }
 
 /// Completes when the disk has crashed. Operations pending on it never complete.
@@ -55,7 +55,7 @@ async fn crashed(disk: &Disk) {
 
 /// Proposes numbers in bursts until the disk crashes, and records those that are acknowledged.
 async fn load(disk: &Disk, acknowledged: &mut Vec<u64>, next: &mut u64) {
-    let (group, _ledger) = start(disk).await;
+    let (group, _machine) = start(disk).await;
     loop {
         let burst: Vec<_> = (0..3)
             .map(|_| {
@@ -84,10 +84,10 @@ fn check(numbers: &[u64], acknowledged: &[u64]) {
     assert!(lost.is_empty(), "lost {lost:?} of {acknowledged:?}");
 }
 
-async fn live(lives: Vec<Life>) {
+async fn run_plans(plans: Vec<CrashPlan>) {
     let mut disk = Disk::new();
     let (mut acknowledged, mut next) = (Vec::new(), 0);
-    for Life { steps, keep } in lives {
+    for CrashPlan { steps, keep } in plans {
         disk.crash_after(steps);
         tokio::select! {
             () = load(&disk, &mut acknowledged, &mut next) => {}
@@ -95,25 +95,25 @@ async fn live(lives: Vec<Life>) {
         }
         disk = Disk::from(disk.crash(keep));
         // Restart without a crash to check what the next run will find.
-        let (group, ledger) = start(&disk).await;
-        check(&ledger.numbers(), &acknowledged);
+        let (group, machine) = start(&disk).await;
+        check(&machine.numbers(), &acknowledged);
         group.shutdown().await;
     }
 }
 
-fn run(lives: Vec<Life>) {
+fn run(plans: Vec<CrashPlan>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
-    runtime.block_on(live(lives));
+    runtime.block_on(run_plans(plans));
 }
 
 #[test]
 fn a_crash_at_each_step_loses_nothing() {
     for steps in 1..100 {
         for keep in [(0, 0), (100, 0), (0, 100), (50, 50)] {
-            run(vec![Life { steps, keep }, Life { steps: 30, keep }]);
+            run(vec![CrashPlan { steps, keep }, CrashPlan { steps: 30, keep }]);
         }
     }
 }
@@ -122,7 +122,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn crashes_in_a_row_lose_nothing(lives in lives()) {
-        run(lives);
+    fn crashes_in_a_row_lose_nothing(plans in plans()) {
+        run(plans);
     }
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::sim::Disk;
-use crate::sim::ledger::Ledger;
+use crate::sim::list_machine::ListMachine;
 use bytes::Bytes;
 use mainstem_raft::{Group, Groups, Options, ProposeError, StartError};
-use mainstem_storage::{GroupId, Kept, LogStore, Note, StateStore, StorageError};
+use mainstem_storage::{Durability, GroupId, LogStore, Note, StateStore, StorageError};
 
 const GROUP: GroupId = GroupId(7);
 
@@ -21,10 +21,10 @@ fn groups(disk: &Disk) -> Arc<Groups> {
     Groups::new(Arc::new(disk.clone()), Arc::new(disk.clone()), options, None).unwrap()
 }
 
-async fn start(disk: &Disk, kept: Kept) -> Result<(Arc<Group>, Arc<Ledger>), StartError> {
-    let opening = groups(disk).open(GROUP, kept)?;
-    let ledger = Ledger::open(GROUP, disk);
-    Ok((opening.start(ledger.clone()).await?, ledger))
+async fn start(disk: &Disk, durability: Durability) -> Result<(Arc<Group>, Arc<ListMachine>), StartError> {
+    let pending = groups(disk).open(GROUP, durability)?;
+    let machine = ListMachine::open(GROUP, disk);
+    Ok((pending.start(machine.clone()).await?, machine))
 }
 
 fn number(n: u64) -> Bytes {
@@ -33,31 +33,31 @@ fn number(n: u64) -> Bytes {
 
 #[tokio::test]
 async fn proposals_take_effect_in_the_order_of_the_calls() {
-    let (group, ledger) = start(&Disk::new(), Kept::Synced).await.unwrap();
+    let (group, machine) = start(&Disk::new(), Durability::Synced).await.unwrap();
     let waiting: Vec<_> = (0..500).map(|n| group.propose(number(n))).collect();
     for (n, proposal) in waiting.into_iter().enumerate() {
         let reply = proposal.await.unwrap().downcast::<(u64, usize)>().unwrap();
         assert_eq!(*reply, (n as u64, n + 1));
     }
-    assert_eq!(ledger.numbers(), (0..500).collect::<Vec<_>>());
+    assert_eq!(machine.numbers(), (0..500).collect::<Vec<_>>());
     assert!(group.is_leader());
 }
 
 #[tokio::test]
-async fn a_proposal_that_nobody_waits_for_takes_effect() {
-    let (group, ledger) = start(&Disk::new(), Kept::Synced).await.unwrap();
+async fn dropped_proposal_still_takes_effect() {
+    let (group, machine) = start(&Disk::new(), Durability::Synced).await.unwrap();
     drop(group.propose(number(1)));
     group.propose(number(2)).await.unwrap();
-    assert_eq!(ledger.numbers(), [1, 2]);
+    assert_eq!(machine.numbers(), [1, 2]);
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_outlives_a_restart() {
-    for kept in [Kept::Synced, Kept::Async] {
+async fn acknowledged_entries_survive_a_restart() {
+    for durability in [Durability::Synced, Durability::Async] {
         let disk = Disk::new();
         for round in 0..4 {
-            let (group, ledger) = start(&disk, kept).await.unwrap();
-            assert_eq!(ledger.numbers(), (0..round * 50).collect::<Vec<_>>());
+            let (group, machine) = start(&disk, durability).await.unwrap();
+            assert_eq!(machine.numbers(), (0..round * 50).collect::<Vec<_>>());
             for n in 0..50 {
                 group.propose(number(round * 50 + n)).await.unwrap();
             }
@@ -73,7 +73,7 @@ async fn what_was_acknowledged_outlives_a_restart() {
 #[tokio::test]
 async fn a_memory_group_starts_empty() {
     let disk = Disk::new();
-    let (group, _) = start(&disk, Kept::Memory).await.unwrap();
+    let (group, _) = start(&disk, Durability::Memory).await.unwrap();
     for n in 0..100 {
         group.propose(number(n)).await.unwrap();
     }
@@ -82,16 +82,16 @@ async fn a_memory_group_starts_empty() {
     // The in-memory log is lost with the process, but its rows may survive.
     let disk = Disk::from(disk.crash((0, 100)));
     assert!(disk.row_count() > 0);
-    let (group, ledger) = start(&disk, Kept::Memory).await.unwrap();
-    assert!(ledger.numbers().is_empty());
+    let (group, machine) = start(&disk, Durability::Memory).await.unwrap();
+    assert!(machine.numbers().is_empty());
     group.propose(number(1)).await.unwrap();
-    assert_eq!(ledger.numbers(), [1]);
+    assert_eq!(machine.numbers(), [1]);
 }
 
 #[tokio::test]
-async fn a_snapshot_purges_the_log_and_an_empty_log_goes_on() {
+async fn group_restarts_from_a_fully_purged_log() {
     let disk = Disk::new();
-    let (group, _) = start(&disk, Kept::Synced).await.unwrap();
+    let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..10 {
         group.propose(number(n)).await.unwrap();
     }
@@ -100,32 +100,32 @@ async fn a_snapshot_purges_the_log_and_an_empty_log_goes_on() {
     let bounds = disk.bounds(GROUP);
     assert_eq!(bounds.first, bounds.next);
     group.shutdown().await;
-    let (group, ledger) = start(&disk, Kept::Synced).await.unwrap();
+    let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
     group.propose(number(10)).await.unwrap();
-    assert_eq!(ledger.numbers(), (0..=10).collect::<Vec<_>>());
+    assert_eq!(machine.numbers(), (0..=10).collect::<Vec<_>>());
 }
 
 #[tokio::test]
-async fn snapshots_come_by_themselves() {
+async fn snapshots_are_taken_automatically() {
     let disk = Disk::new();
-    let (group, _) = start(&disk, Kept::Synced).await.unwrap();
+    let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..200 {
         group.propose(number(n)).await.unwrap();
     }
     // Keep proposing until the snapshot finishes, which can take a while on a busy machine.
-    let comes = async {
+    let purged = async {
         while disk.bounds(GROUP).first == 0 {
             group.propose(number(200)).await.unwrap();
         }
     };
-    let comes = tokio::time::timeout(Duration::from_secs(60), comes).await;
-    assert!(comes.is_ok(), "{:?}", disk.bounds(GROUP));
+    let purged = tokio::time::timeout(Duration::from_secs(60), purged).await;
+    assert!(purged.is_ok(), "{:?}", disk.bounds(GROUP));
 }
 
 #[tokio::test]
-async fn snapshots_that_are_asked_for_at_once_all_end() {
+async fn concurrent_snapshot_requests_all_complete() {
     let disk = Disk::new();
-    let (group, _) = start(&disk, Kept::Synced).await.unwrap();
+    let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..20 {
         drop(group.propose(number(n)));
         let (first, second) = tokio::join!(group.snapshot(), group.snapshot());
@@ -134,54 +134,54 @@ async fn snapshots_that_are_asked_for_at_once_all_end() {
 }
 
 #[tokio::test]
-async fn damage_in_what_a_start_reads_is_an_error() {
+async fn corrupt_log_entry_fails_the_start() {
     for round in 1..20 {
         let disk = Disk::new();
-        let (group, _) = start(&disk, Kept::Synced).await.unwrap();
+        let (group, _) = start(&disk, Durability::Synced).await.unwrap();
         for n in 0..20 {
             group.propose(number(n)).await.unwrap();
         }
         let disk = Disk::from(disk.crash((100, 0)));
         let bounds = disk.bounds(GROUP);
         disk.damage(bounds.first + round % (bounds.next - bounds.first));
-        assert!(start(&disk, Kept::Synced).await.is_err());
+        assert!(start(&disk, Durability::Synced).await.is_err());
     }
 }
 
 #[tokio::test]
-async fn a_full_disk_is_said_and_what_removes_goes_on() {
+async fn full_disk_is_reported_but_proposals_are_accepted() {
     let disk = Disk::new();
-    let (group, ledger) = start(&disk, Kept::Synced).await.unwrap();
+    let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
     disk.set_full(Some(StorageError::Full {
         free_bytes: 1,
-        mark_bytes: 2,
+        min_free_bytes: 2,
     }));
     assert!(matches!(group.is_full(), Some(StorageError::Full { .. })));
     group.propose(number(1)).await.unwrap();
     disk.set_full(None);
     assert!(group.is_full().is_none());
     group.propose(number(2)).await.unwrap();
-    assert_eq!(ledger.numbers(), [1, 2]);
+    assert_eq!(machine.numbers(), [1, 2]);
 }
 
 #[tokio::test]
-async fn a_checkpoint_that_fails_is_not_taken_for_one() {
+async fn failed_checkpoint_does_not_advance_the_applied_index() {
     let disk = Disk::new();
-    let (group, ledger) = start(&disk, Kept::Synced).await.unwrap();
+    let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
     group.propose(number(1)).await.unwrap();
-    ledger.fail_checkpoints(true);
+    machine.fail_checkpoints(true);
     assert!(group.checkpoint().await.is_err());
-    drop((group, ledger));
+    drop((group, machine));
     // The failed checkpoint wrote nothing, so the entry is replayed.
     let disk = Disk::from(disk.crash((100, 100)));
-    let (_, ledger) = start(&disk, Kept::Synced).await.unwrap();
-    assert_eq!(ledger.numbers(), [1]);
+    let (_, machine) = start(&disk, Durability::Synced).await.unwrap();
+    assert_eq!(machine.numbers(), [1]);
 }
 
 #[tokio::test]
 async fn damage_stops_the_group_and_is_reported() {
     let disk = Disk::new();
-    let (group, ledger) = start(&disk, Kept::Synced).await.unwrap();
+    let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
     group.propose(number(1)).await.unwrap();
     disk.damage(disk.bounds(GROUP).next);
     assert!(matches!(
@@ -197,21 +197,21 @@ async fn damage_stops_the_group_and_is_reported() {
         Some(StorageError::Damaged { offset: 42, .. })
     ));
     assert!(!group.is_leader());
-    assert_eq!(ledger.numbers(), [1]);
+    assert_eq!(machine.numbers(), [1]);
     assert!(group.checkpoint().await.is_err());
 }
 
 #[tokio::test]
-async fn a_read_only_store_applies_what_it_has_and_takes_nothing() {
+async fn read_only_store_replays_its_log_and_refuses_proposals() {
     let disk = Disk::new();
-    let (group, _) = start(&disk, Kept::Synced).await.unwrap();
+    let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..5 {
         group.propose(number(n)).await.unwrap();
     }
     let disk = Disk::from(disk.crash((100, 0)));
     disk.set_full(Some(StorageError::ReadOnly("damaged".into())));
-    let (group, ledger) = start(&disk, Kept::Synced).await.unwrap();
-    assert_eq!(ledger.numbers(), [0, 1, 2, 3, 4]);
+    let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
+    assert_eq!(machine.numbers(), [0, 1, 2, 3, 4]);
     assert!(matches!(
         group.propose(number(9)).await,
         Err(ProposeError::Refused(StorageError::ReadOnly(_)))
@@ -220,50 +220,50 @@ async fn a_read_only_store_applies_what_it_has_and_takes_nothing() {
 }
 
 #[tokio::test]
-async fn a_log_that_lost_its_end_does_not_start_until_the_loss_is_accepted() {
+async fn truncated_log_blocks_the_start_until_the_loss_is_accepted() {
     let disk = Disk::new();
-    let (group, _) = start(&disk, Kept::Synced).await.unwrap();
+    let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..12 {
         group.propose(number(n)).await.unwrap();
     }
     group.shutdown().await;
-    let mut remains = disk.crash((100, 100));
-    Disk::lose(&mut remains, 12);
-    let disk = Disk::from(remains);
+    let mut image = disk.crash((100, 100));
+    Disk::drop_last_ops(&mut image, 12);
+    let disk = Disk::from(image);
     assert!(matches!(
-        start(&disk, Kept::Synced).await,
-        Err(StartError::Behind { group: 7, .. })
+        start(&disk, Durability::Synced).await,
+        Err(StartError::LogTruncated { group: 7, .. })
     ));
 
     let (log, state): (Arc<dyn LogStore>, Arc<dyn StateStore>) =
         (Arc::new(disk.clone()), Arc::new(disk.clone()));
     mainstem_raft::accept_loss(&log, &state, GROUP).await.unwrap();
-    let (group, ledger) = start(&disk, Kept::Synced).await.unwrap();
-    let before = ledger.numbers().len();
+    let (group, machine) = start(&disk, Durability::Synced).await.unwrap();
+    let before = machine.numbers().len();
     group.propose(number(99)).await.unwrap();
-    assert_eq!(ledger.numbers().len(), before + 1);
+    assert_eq!(machine.numbers().len(), before + 1);
 }
 
 #[tokio::test]
-async fn another_node_number_is_refused() {
+async fn changed_node_id_is_refused() {
     let disk = Disk::new();
-    start(&disk, Kept::Synced).await.unwrap().0.shutdown().await;
+    start(&disk, Durability::Synced).await.unwrap().0.shutdown().await;
     let options = Options {
         node_id: 2,
         ..Options::default()
     };
     let groups = Groups::new(Arc::new(disk.clone()), Arc::new(disk.clone()), options, None).unwrap();
     let started = groups
-        .start(GROUP, Kept::Synced, Ledger::open(GROUP, &disk))
+        .start(GROUP, Durability::Synced, ListMachine::open(GROUP, &disk))
         .await;
     assert!(matches!(started, Err(StartError::Raft { .. })));
 }
 
 #[tokio::test]
-async fn a_replica_that_is_given_up_leaves_nothing() {
-    for kept in [Kept::Synced, Kept::Async, Kept::Memory] {
+async fn removed_replica_leaves_no_data() {
+    for durability in [Durability::Synced, Durability::Async, Durability::Memory] {
         let disk = Disk::new();
-        let (group, _) = start(&disk, kept).await.unwrap();
+        let (group, _) = start(&disk, durability).await.unwrap();
         for n in 0..20 {
             group.propose(number(n)).await.unwrap();
         }
@@ -271,8 +271,8 @@ async fn a_replica_that_is_given_up_leaves_nothing() {
         group.propose(number(20)).await.unwrap();
         group.shutdown().await;
         let groups = groups(&disk);
-        groups.remove(GROUP, kept).await.unwrap();
-        assert!(!groups.has_replica(GROUP, kept).unwrap());
+        groups.remove(GROUP, durability).await.unwrap();
+        assert!(!groups.has_replica(GROUP, durability).unwrap());
         assert_eq!(disk.row_count(), 0);
         for note in [
             Note::Vote,
@@ -280,21 +280,21 @@ async fn a_replica_that_is_given_up_leaves_nothing() {
             Note::Purged,
             Note::Installing,
             Note::Lossy,
-            Note::Leaving,
+            Note::Removing,
         ] {
             assert_eq!(disk.note(GROUP, note).unwrap(), None, "{note:?}");
         }
-        let (group, ledger) = start(&disk, kept).await.unwrap();
-        assert!(ledger.numbers().is_empty());
+        let (group, machine) = start(&disk, durability).await.unwrap();
+        assert!(machine.numbers().is_empty());
         group.propose(number(7)).await.unwrap();
-        assert_eq!(ledger.numbers(), [7]);
+        assert_eq!(machine.numbers(), [7]);
     }
 }
 
 #[tokio::test]
-async fn a_removal_that_a_crash_interrupted_is_ended() {
+async fn removal_interrupted_by_a_crash_is_completed_on_restart() {
     let disk = Disk::new();
-    let (group, _) = start(&disk, Kept::Synced).await.unwrap();
+    let (group, _) = start(&disk, Durability::Synced).await.unwrap();
     for n in 0..20 {
         group.propose(number(n)).await.unwrap();
     }
@@ -303,13 +303,13 @@ async fn a_removal_that_a_crash_interrupted_is_ended() {
     let mark = Bytes::from_static(&[1]);
     disk.set_note(
         GROUP,
-        Note::Leaving,
+        Note::Removing,
         mark,
         Box::new(|result| done.send(result).unwrap()),
     );
     marked.await.unwrap().unwrap();
     let disk = Disk::from(disk.crash((0, 100)));
-    assert!(!groups(&disk).has_replica(GROUP, Kept::Synced).unwrap());
-    let (_, ledger) = start(&disk, Kept::Synced).await.unwrap();
-    assert!(ledger.numbers().is_empty());
+    assert!(!groups(&disk).has_replica(GROUP, Durability::Synced).unwrap());
+    let (_, machine) = start(&disk, Durability::Synced).await.unwrap();
+    assert!(machine.numbers().is_empty());
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, GROUP, LONG, encode};
-use mainstem_raft::{Circle, MemberError, Options, ProposeError};
-use mainstem_storage::{GroupId, Kept, LogStore};
+use crate::cluster::{Cluster, GROUP, TEST_TIMEOUT, encode};
+use mainstem_raft::{MemberError, Options, ProposeError, RejoinPeers};
+use mainstem_storage::{Durability, GroupId, LogStore};
 
 fn others(cluster: &Cluster, without: u64) -> Vec<u64> {
     cluster
@@ -34,7 +34,7 @@ async fn a_leader_is_elected_and_all_machines_are_equal() {
         for (n, reply) in (0..).zip(replies) {
             assert_eq!(reply.downcast::<(u64, usize)>().unwrap().0, n);
         }
-        assert_eq!(cluster.settled().await, (0..500).collect::<Vec<_>>());
+        assert_eq!(cluster.converged().await, (0..500).collect::<Vec<_>>());
         // Leadership may have changed in the meantime.
         let leader = cluster.leader().await;
         assert!(cluster.nodes[&leader].group.leader().is_some());
@@ -49,16 +49,16 @@ async fn a_follower_refuses_proposals_and_appends_nothing() {
     let cluster = Cluster::start(3, 0).await;
     let leader = cluster.leader().await;
     cluster.propose(0..3).await;
-    let before = cluster.settled().await;
+    let before = cluster.converged().await;
     for id in others(&cluster, leader) {
         let refused = cluster.nodes[&id].group.propose(encode(9)).await;
         assert!(matches!(refused, Err(ProposeError::NotLeader)));
     }
-    assert_eq!(cluster.settled().await, before);
+    assert_eq!(cluster.converged().await, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_one_leads_when_the_leader_is_killed_and_nothing_is_lost() {
+async fn leader_failover_loses_nothing() {
     let mut cluster = Cluster::start(3, 0).await;
     let mut next = 0;
     for _ in 0..4 {
@@ -70,31 +70,31 @@ async fn another_one_leads_when_the_leader_is_killed_and_nothing_is_lost() {
         next += 50;
         cluster.launch(leader, disk).await;
     }
-    assert_eq!(cluster.settled().await, (0..next).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..next).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_cut_off_acknowledges_nothing_and_comes_back() {
+async fn partitioned_leader_acknowledges_nothing_and_rejoins() {
     let cluster = Cluster::start(3, 0).await;
     cluster.propose(0..10).await;
     let old = cluster.leader().await;
-    cluster.cut(&[old]);
+    cluster.partition(&[old]);
     let lost = cluster.nodes[&old].group.propose(encode(1000));
-    let rest = others(&cluster, old);
-    cluster.propose_all_at(&rest, 10..20).await;
+    let majority = others(&cluster, old);
+    cluster.propose_all_at(&majority, 10..20).await;
     // The old leader may not know that it was replaced, but it cannot confirm its leadership.
-    let read = tokio::time::timeout(LONG, cluster.nodes[&old].group.read_barrier());
+    let read = tokio::time::timeout(TEST_TIMEOUT, cluster.nodes[&old].group.read_barrier());
     assert!(read.await.unwrap().is_err());
     let mut role = cluster.nodes[&old].group.role();
     role.wait_for(|role| !role.leads).await.unwrap();
     assert!(matches!(lost.await, Err(ProposeError::Unknown)));
 
     cluster.heal();
-    assert_eq!(cluster.settled().await, (0..20).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_was_away_catches_up_from_the_log() {
+async fn restarted_follower_catches_up_from_the_log() {
     let options = Options {
         dirty_bytes: 512,
         snapshot_bytes: 1024,
@@ -103,18 +103,18 @@ async fn a_follower_that_was_away_catches_up_from_the_log() {
     let mut cluster = Cluster::start_with(3, 0, options).await;
     cluster.propose(0..10).await;
     let leader = cluster.leader().await;
-    let away = others(&cluster, leader)[0];
-    let disk = cluster.kill(away);
+    let follower = others(&cluster, leader)[0];
+    let disk = cluster.kill(follower);
     // Snapshots are taken, but the entries that the stopped follower lacks are not purged.
     cluster.propose(10..1000).await;
     cluster.nodes[&leader].group.snapshot().await.unwrap();
-    cluster.launch(away, disk).await;
-    assert_eq!(cluster.settled().await, (0..1000).collect::<Vec<_>>());
+    cluster.launch(follower, disk).await;
+    assert_eq!(cluster.converged().await, (0..1000).collect::<Vec<_>>());
 
     // All replicas have the entries now, so they are purged.
     cluster.propose(1000..1001).await;
-    cluster.settled().await;
-    let is_gone = async {
+    cluster.converged().await;
+    let is_purged = async {
         loop {
             let leader = &cluster.nodes[&cluster.leader().await];
             if leader.disk.bounds(GROUP).first >= 900 {
@@ -124,13 +124,13 @@ async fn a_follower_that_was_away_catches_up_from_the_log() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(LONG, is_gone)
+    tokio::time::timeout(TEST_TIMEOUT, is_purged)
         .await
         .expect("it is still there");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_more_of_the_log_than_the_bound_is_kept_for_a_node_that_is_down() {
+async fn log_retained_for_a_stopped_node_is_limited_by_max_lag() {
     let options = Options {
         dirty_bytes: 512,
         snapshot_bytes: 1024,
@@ -139,8 +139,8 @@ async fn no_more_of_the_log_than_the_bound_is_kept_for_a_node_that_is_down() {
     };
     let mut cluster = Cluster::start_with(3, 0, options).await;
     cluster.propose(0..10).await;
-    let away = others(&cluster, cluster.leader().await)[0];
-    let disk = cluster.kill(away);
+    let follower = others(&cluster, cluster.leader().await)[0];
+    let disk = cluster.kill(follower);
     let mut next = 10;
     // The two remaining nodes keep committing, and both purge entries that the stopped node lacks.
     let is_purged = async {
@@ -153,17 +153,19 @@ async fn no_more_of_the_log_than_the_bound_is_kept_for_a_node_that_is_down() {
             next += 20;
         }
     };
-    tokio::time::timeout(LONG, is_purged).await.expect("all is kept");
+    tokio::time::timeout(TEST_TIMEOUT, is_purged)
+        .await
+        .expect("all is kept");
     assert!(disk.bounds(GROUP).next < 100);
-    cluster.launch(away, disk).await;
-    assert_eq!(cluster.settled().await, (0..next).collect::<Vec<_>>());
-    assert!(cluster.nodes[&away].disk.bounds(GROUP).first >= 200);
+    cluster.launch(follower, disk).await;
+    assert_eq!(cluster.converged().await, (0..next).collect::<Vec<_>>());
+    assert!(cluster.nodes[&follower].disk.bounds(GROUP).first >= 200);
 
     // The restored replica counts toward a quorum again.
-    let gone = others(&cluster, away)[0];
-    cluster.kill(gone);
+    let stopped = others(&cluster, follower)[0];
+    cluster.kill(stopped);
     cluster.propose(next..next + 20).await;
-    assert_eq!(cluster.settled().await, (0..next + 20).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..next + 20).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -179,7 +181,7 @@ async fn a_read_barrier_on_a_follower_sees_what_was_acknowledged() {
             let read_all = futures_util::future::join_all(barriers).await;
             // On a busy machine an election may make the barriers fail.
             if read_all.iter().any(Result::is_ok) {
-                assert!(node.ledger.numbers().contains(&n));
+                assert!(node.machine.numbers().contains(&n));
                 read += 1;
             }
         }
@@ -201,7 +203,7 @@ async fn leadership_is_transferred() {
         );
     }
     cluster.propose(10..20).await;
-    assert_eq!(cluster.settled().await, (0..20).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -215,16 +217,16 @@ async fn a_learner_is_added_and_becomes_a_voter() {
         BTreeSet::from([4])
     );
     cluster.caught_up(&[1, 2, 3], 4).await;
-    let gone = others(&cluster, leader)[0];
-    let voters: BTreeSet<u64> = (1..=4).filter(|id| *id != gone).collect();
+    let stopped = others(&cluster, leader)[0];
+    let voters: BTreeSet<u64> = (1..=4).filter(|id| *id != stopped).collect();
     cluster.set_members(&[1, 2, 3], voters.clone()).await;
-    cluster.kill(gone);
+    cluster.kill(stopped);
     let left: Vec<u64> = voters.iter().copied().collect();
     let group = cluster.nodes[&cluster.leader_of(&left).await].group.clone();
     assert_eq!(group.members().voters, voters);
     assert_eq!(group.members().addresses[&4], "there");
     cluster.propose(100..110).await;
-    assert_eq!(cluster.settled().await, (0..110).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..110).collect::<Vec<_>>());
     let refused = group.set_members(BTreeSet::from([1, 2, 99])).await;
     assert!(matches!(
         refused,
@@ -233,7 +235,7 @@ async fn a_learner_is_added_and_becomes_a_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_may_stop_and_start_again() {
+async fn full_cluster_restart_loses_nothing() {
     let mut cluster = Cluster::start(3, 0).await;
     let mut next = 0;
     for round in 0..3 {
@@ -253,66 +255,66 @@ async fn all_may_stop_and_start_again() {
             cluster.launch(id, disk).await;
         }
     }
-    assert_eq!(cluster.settled().await, (0..next).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..next).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_replica_goes_on_alone_when_it_is_told_to() {
+async fn last_replica_continues_as_a_forced_single_voter() {
     let mut cluster = Cluster::start(3, 0).await;
     cluster.propose(0..50).await;
-    cluster.settled().await;
+    cluster.converged().await;
     cluster.kill(1);
     cluster.kill(2);
     let disk = cluster.stop(3).await;
     let log: Arc<dyn LogStore> = Arc::new(disk.clone());
-    let kept = mainstem_raft::make_sole(&log, GROUP, Kept::Synced, 3)
+    let next_index = mainstem_raft::force_single_voter(&log, GROUP, Durability::Synced, 3)
         .await
         .unwrap();
-    assert!(kept.is_some_and(|next| next > 50), "{kept:?}");
+    assert!(next_index.is_some_and(|next| next > 50), "{next_index:?}");
     let unknown = GroupId(GROUP.0 + 1);
-    let none = mainstem_raft::make_sole(&log, unknown, Kept::Synced, 3)
+    let none = mainstem_raft::force_single_voter(&log, unknown, Durability::Synced, 3)
         .await
         .unwrap();
     assert_eq!(none, None);
     cluster.launch(3, disk).await;
     cluster.propose(50..60).await;
-    assert_eq!(cluster.settled().await, (0..60).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..60).collect::<Vec<_>>());
     assert_eq!(cluster.nodes[&3].group.members().voters, BTreeSet::from([3]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_in_memory_that_starts_again_is_whole_again_though_nobody_proposes() {
+async fn restarted_in_memory_replica_catches_up_without_new_proposals() {
     let mut cluster = Cluster::start_in_memory(3, 0).await;
     cluster.propose(0..20).await;
-    cluster.settled().await;
-    let away = others(&cluster, cluster.leader().await)[0];
+    cluster.converged().await;
+    let follower = others(&cluster, cluster.leader().await)[0];
     for _ in 0..3 {
-        let disk = cluster.kill(away);
-        cluster.launch(away, disk).await;
-        assert_eq!(cluster.settled().await, (0..20).collect::<Vec<_>>());
+        let disk = cluster.kill(follower);
+        cluster.launch(follower, disk).await;
+        assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
     }
 }
 
 /// The restarted followers cannot campaign before they have the leader's log, and a leader sends nothing during a transfer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lead_that_nobody_takes_is_taken_up_again() {
+async fn group_recovers_from_a_failed_leadership_transfer() {
     let mut cluster = Cluster::start_in_memory(3, 0).await;
     cluster.propose(0..20).await;
-    cluster.settled().await;
+    cluster.converged().await;
     let leader = cluster.leader().await;
-    let forgot = others(&cluster, leader);
-    let disks: Vec<_> = forgot.iter().map(|id| (*id, cluster.kill(*id))).collect();
-    let handed = cluster.nodes[&leader].group.transfer_leader(forgot[0]).await;
-    assert!(handed.is_err());
+    let restarted = others(&cluster, leader);
+    let disks: Vec<_> = restarted.iter().map(|id| (*id, cluster.kill(*id))).collect();
+    let transfer = cluster.nodes[&leader].group.transfer_leader(restarted[0]).await;
+    assert!(transfer.is_err());
     for (id, disk) in disks {
         cluster.launch(id, disk).await;
     }
     cluster.propose(20..40).await;
-    assert_eq!(cluster.settled().await, (0..40).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..40).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_hands_over_to_itself_goes_on() {
+async fn leadership_transfer_to_self_is_a_no_op() {
     let cluster = Cluster::start(1, 0).await;
     cluster.propose(0..5).await;
     let group = &cluster.nodes[&1].group;
@@ -321,46 +323,49 @@ async fn a_leader_that_hands_over_to_itself_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_in_memory_asks_those_that_are_members_now() {
+async fn in_memory_replica_rejoins_through_the_current_members() {
     let mut cluster = Cluster::start_in_memory(3, 1).await;
     cluster.kill(4);
     cluster.propose(0..20).await;
-    cluster.settled().await;
-    let now = cluster.members();
-    let away = others(&cluster, cluster.leader().await)[0];
+    cluster.converged().await;
+    let current = cluster.members();
+    let follower = others(&cluster, cluster.leader().await)[0];
     // The restarted node's member list includes a permanently removed node and lacks its replacement.
-    let stays = others(&cluster, away)[0];
-    cluster.set_voters([away, stays, 4].into());
-    let disk = cluster.kill(away);
-    cluster.launch(away, disk).await;
-    cluster.nodes[&away].group.set_circle(Circle {
-        asked: vec![now.keys().copied().collect()],
-        founders: now,
+    let stays = others(&cluster, follower)[0];
+    cluster.set_voters([follower, stays, 4].into());
+    let disk = cluster.kill(follower);
+    cluster.launch(follower, disk).await;
+    cluster.nodes[&follower].group.set_rejoin_peers(RejoinPeers {
+        voter_sets: vec![current.keys().copied().collect()],
+        initial_voters: current,
     });
-    assert_eq!(cluster.settled().await, (0..20).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
 }
 
 /// The last intact replica crashes after reporting its log position to the others, but before replicating the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_in_memory_that_wait_for_what_nobody_has_begin_anew() {
+async fn in_memory_group_restarts_empty_when_its_log_is_lost() {
     let mut cluster = Cluster::start_in_memory(3, 0).await;
     cluster.propose(0..20).await;
-    cluster.settled().await;
+    cluster.converged().await;
     // Pick a follower, which cannot replicate its log until it is elected.
-    let knows = others(&cluster, cluster.leader().await)[0];
-    let forgot = others(&cluster, knows);
-    let disks: Vec<_> = forgot.iter().map(|id| (*id, cluster.kill(*id))).collect();
+    let intact = others(&cluster, cluster.leader().await)[0];
+    let restarted = others(&cluster, intact);
+    let disks: Vec<_> = restarted.iter().map(|id| (*id, cluster.kill(*id))).collect();
     for (id, disk) in disks {
         cluster.launch(id, disk).await;
     }
-    for id in &forgot {
+    for id in &restarted {
         let mut role = cluster.nodes[id].group.role();
-        let told = role.wait_for(|role| role.term > 0);
-        tokio::time::timeout(LONG, told).await.unwrap().unwrap();
+        let vote_adopted = role.wait_for(|role| role.term > 0);
+        tokio::time::timeout(TEST_TIMEOUT, vote_adopted)
+            .await
+            .unwrap()
+            .unwrap();
     }
-    let disk = cluster.kill(knows);
-    cluster.launch(knows, disk).await;
-    let is_led = async {
+    let disk = cluster.kill(intact);
+    cluster.launch(intact, disk).await;
+    let has_leader = async {
         while !cluster
             .nodes
             .values()
@@ -368,17 +373,17 @@ async fn replicas_in_memory_that_wait_for_what_nobody_has_begin_anew() {
         {
             for id in 1..=3 {
                 if cluster.nodes[&id].group.is_lost() {
-                    cluster.begin_again(id).await;
+                    cluster.reopen_replica(id).await;
                 }
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(LONG, is_led)
+    tokio::time::timeout(TEST_TIMEOUT, has_leader)
         .await
         .expect("it waits for ever");
     cluster.propose(20..40).await;
-    let numbers = cluster.settled().await;
+    let numbers = cluster.converged().await;
     // On a busy machine the intact replica may have been elected before it crashed. Entries that it replicated then survive.
     let (old, new) = numbers.split_at(numbers.len().saturating_sub(20));
     assert_eq!(new, (20..40).collect::<Vec<_>>());
@@ -390,18 +395,18 @@ async fn without_a_majority_nothing_is_acknowledged_or_read() {
     let mut cluster = Cluster::start(3, 0).await;
     cluster.propose(0..5).await;
     let leader = cluster.leader().await;
-    let gone = others(&cluster, leader);
-    let disks: Vec<_> = gone.iter().map(|id| (*id, cluster.kill(*id))).collect();
+    let stopped = others(&cluster, leader);
+    let disks: Vec<_> = stopped.iter().map(|id| (*id, cluster.kill(*id))).collect();
     let outcome = cluster.nodes[&leader].group.propose(encode(5));
     let read = cluster.nodes[&leader].group.read_barrier();
-    assert!(tokio::time::timeout(LONG, read).await.unwrap().is_err());
+    assert!(tokio::time::timeout(TEST_TIMEOUT, read).await.unwrap().is_err());
     for (id, disk) in disks {
         cluster.launch(id, disk).await;
     }
     // The proposal reached a leader that later regained its quorum, so it may or may not be committed. If it was acknowledged,
     // it must be.
     let was_acknowledged = outcome.await.is_ok();
-    let numbers = cluster.settled().await;
+    let numbers = cluster.converged().await;
     assert_eq!(numbers[..5], [0, 1, 2, 3, 4]);
     assert!(!was_acknowledged || numbers.contains(&5));
 }

@@ -13,7 +13,7 @@ const MS: Duration = Duration::from_millis(1);
 async fn three_nodes(seed: u64, delay: Duration) -> Cluster {
     let simulated = Simulated {
         net: Net::new(delay),
-        sync: MS,
+        fsync_latency: MS,
         seed,
     };
     Cluster::simulate(3, Options::default(), simulated).await
@@ -33,7 +33,7 @@ async fn kill_leaders(seed: u64) -> Vec<(u64, Duration)> {
         cluster.launch(leader, disk).await;
         next += 20;
     }
-    assert_eq!(cluster.settled().await, (0..next).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..next).collect::<Vec<_>>());
     for id in [1, 2, 3] {
         cluster.stop(id).await;
     }
@@ -54,26 +54,26 @@ async fn the_same_seed_gives_the_same_history() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_may_be_far_apart() {
+async fn cluster_commits_over_high_latency_links() {
     let cluster = three_nodes(1, 200 * MS).await;
     cluster.propose(0..20).await;
-    assert_eq!(cluster.settled().await, (0..20).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
 }
 
 /// Models an operator's transfer to one node racing with an automatic transfer to another.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_ends_when_another_node_has_taken_the_lead() {
+async fn transfer_returns_when_a_third_node_becomes_leader() {
     let cluster = three_nodes(1, MS).await;
     cluster.propose(0..10).await;
-    cluster.settled().await;
+    cluster.converged().await;
     let leader = cluster.leader().await;
-    let (group, begun) = (&cluster.nodes[&leader].group, Instant::now());
+    let (group, started) = (&cluster.nodes[&leader].group, Instant::now());
     let (first, second) = tokio::join!(group.transfer_leader(leader % 3 + 1), async {
         tokio::time::sleep(MS).await;
         group.transfer_leader((leader + 1) % 3 + 1).await
     });
     assert!(first.is_ok() || second.is_ok(), "{first:?}, {second:?}");
-    assert!(begun.elapsed() < 100 * MS, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < 100 * MS, "{:?}", started.elapsed());
 }
 
 /// The followers keep receiving heartbeats, but their responses arrive too late to count.
@@ -82,14 +82,14 @@ async fn a_leader_that_becomes_slow_to_reach_does_not_stop_the_others() {
     for delay in [300 * MS, 600 * MS, 900 * MS, 2000 * MS] {
         let cluster = three_nodes(1, MS).await;
         cluster.propose(0..10).await;
-        cluster.settled().await;
+        cluster.converged().await;
         let slow = cluster.leader().await;
         cluster.slow_down(slow, delay);
         cluster.propose(10..20).await;
         let leader = cluster.leader().await;
         // The slow node must not appear responsive, or leadership would be transferred back to it.
         assert!(
-            leader == slow || !cluster.nodes[&leader].group.is_heard(slow),
+            leader == slow || !cluster.nodes[&leader].group.is_responsive(slow),
             "{delay:?}"
         );
     }
@@ -97,15 +97,15 @@ async fn a_leader_that_becomes_slow_to_reach_does_not_stop_the_others() {
 
 /// The followers receive heartbeats, and any other leader would have to wait for their disks too.
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_followers_wait_for_their_disks_goes_on() {
+async fn leader_keeps_its_term_while_follower_disks_stall() {
     let cluster = three_nodes(1, MS).await;
     cluster.propose(0..10).await;
-    cluster.settled().await;
+    cluster.converged().await;
     let leader = cluster.leader().await;
     let term = cluster.nodes[&leader].group.role().borrow().term;
     let set_sync = |sync| {
         let others = cluster.nodes.values().filter(|node| node.id != leader);
-        others.for_each(|node| node.disk.set_sync(sync));
+        others.for_each(|node| node.disk.set_fsync_latency(sync));
     };
     set_sync(Duration::from_secs(8));
     let began = Instant::now();
@@ -115,5 +115,5 @@ async fn a_leader_whose_followers_wait_for_their_disks_goes_on() {
     cluster.propose(11..20).await;
     let role = *cluster.nodes[&leader].group.role().borrow();
     assert_eq!((role.leads, role.term), (true, term));
-    assert_eq!(cluster.settled().await, (0..20).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..20).collect::<Vec<_>>());
 }

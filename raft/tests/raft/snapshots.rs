@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{Cluster, GROUP, LONG};
+use crate::cluster::{Cluster, GROUP, TEST_TIMEOUT};
 use crate::sim::Disk;
 use mainstem_raft::{Options, StartError};
 use mainstem_storage::{LogStore, Note};
@@ -37,7 +37,7 @@ async fn a_new_replica_gets_the_state_and_its_entries() {
     cluster.add_learner(&[1, 2, 3], 4).await;
     cluster.caught_up(&[1, 2, 3], 4).await;
     cluster.propose_all_at(&[1, 2, 3], 300..320).await;
-    assert_eq!(cluster.settled().await, (0..320).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..320).collect::<Vec<_>>());
     let leader = cluster.leader_of(&[1, 2, 3]).await;
     let (old, new) = (&cluster.nodes[&leader].disk, &cluster.nodes[&4].disk);
     assert!(new.bounds(GROUP).first > 200);
@@ -46,21 +46,21 @@ async fn a_new_replica_gets_the_state_and_its_entries() {
     }
 
     // The new replica works as a voter and as the leader.
-    let gone = (1..=3).find(|id| *id != leader).unwrap();
+    let removed = (1..=3).find(|id| *id != leader).unwrap();
     cluster
-        .set_members(&[1, 2, 3], (1..=4).filter(|id| *id != gone).collect())
+        .set_members(&[1, 2, 3], (1..=4).filter(|id| *id != removed).collect())
         .await;
-    cluster.kill(gone);
-    let left: Vec<u64> = (1..=4).filter(|id| *id != gone).collect();
+    cluster.kill(removed);
+    let left: Vec<u64> = (1..=4).filter(|id| *id != removed).collect();
     cluster.transfer(&left, 4).await;
     let disk = cluster.stop(4).await;
     cluster.launch(4, disk).await;
     cluster.propose(320..330).await;
-    assert_eq!(cluster.settled().await, (0..330).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..330).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_while_a_snapshot_is_installed_does_no_harm() {
+async fn snapshot_installation_survives_a_crash() {
     let mut cluster = purged().await;
     let others = [1, 2, 3];
     for steps in [1, 5, 9, 14, 20, 27, 35, 44, 60] {
@@ -75,15 +75,15 @@ async fn a_crash_while_a_snapshot_is_installed_does_no_harm() {
             () = crashed(&disk) => {}
             () = cluster.caught_up(&others, 4) => {}
         }
-        let remains = cluster.kill(4);
-        cluster.launch(4, remains).await;
+        let image = cluster.kill(4);
+        cluster.launch(4, image).await;
         cluster.caught_up(&others, 4).await;
-        assert_eq!(cluster.settled().await, (0..300).collect::<Vec<_>>());
+        assert_eq!(cluster.converged().await, (0..300).collect::<Vec<_>>());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_is_rebuilt_slowly_needs_one_snapshot_however_much_is_written_meanwhile() {
+async fn slow_transfer_needs_only_one_snapshot_despite_writes() {
     let options = Options {
         snapshot_send_bytes_per_s: 2000,
         max_lag_bytes: 4 << 10,
@@ -93,12 +93,12 @@ async fn a_replica_that_is_rebuilt_slowly_needs_one_snapshot_however_much_is_wri
     let others = [1, 2, 3];
     cluster.add_learner(&others, 4).await;
     let disk = cluster.nodes[&4].disk.clone();
-    let begun = async {
+    let started = async {
         while disk.row_count() == 0 {
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(LONG, begun)
+    tokio::time::timeout(TEST_TIMEOUT, started)
         .await
         .expect("no snapshot comes");
     // Write far more than `max_lag_bytes` during the transfer.
@@ -110,7 +110,7 @@ async fn a_replica_that_is_rebuilt_slowly_needs_one_snapshot_however_much_is_wri
         next += 20;
     }
     cluster.caught_up(&others, 4).await;
-    assert_eq!(cluster.settled().await, (0..next).collect::<Vec<_>>());
+    assert_eq!(cluster.converged().await, (0..next).collect::<Vec<_>>());
     // Count restored entries. The log's first index proves nothing, because the replica also purges after its own snapshots.
     let restored = disk.restored().len() as u64;
     // On a busy machine a newly elected leader may send a second snapshot.
@@ -123,7 +123,7 @@ async fn a_replica_that_is_rebuilt_slowly_needs_one_snapshot_however_much_is_wri
 
 /// The last snapshot covers all applied entries, and no further writes trigger another one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_kept_for_a_replica_goes_when_it_has_caught_up_though_nobody_proposes() {
+async fn idle_group_purges_retained_log_after_a_follower_catches_up() {
     let options = Options {
         dirty_bytes: 512,
         snapshot_bytes: 1024,
@@ -131,18 +131,18 @@ async fn what_was_kept_for_a_replica_goes_when_it_has_caught_up_though_nobody_pr
     };
     let mut cluster = Cluster::start_with(3, 0, options).await;
     cluster.propose(0..10).await;
-    cluster.settled().await;
+    cluster.converged().await;
     let leader = cluster.leader().await;
-    let away = (1..=3).find(|id| *id != leader).unwrap();
-    let stay: Vec<u64> = (1..=3).filter(|id| *id != away).collect();
-    let disk = cluster.kill(away);
+    let follower = (1..=3).find(|id| *id != leader).unwrap();
+    let stay: Vec<u64> = (1..=3).filter(|id| *id != follower).collect();
+    let disk = cluster.kill(follower);
     cluster.propose_all_at(&stay, 10..300).await;
-    cluster.at_rest().await;
+    cluster.wait_idle().await;
     for id in &stay {
         cluster.nodes[id].group.snapshot().await.unwrap();
     }
-    cluster.launch(away, disk).await;
-    cluster.caught_up(&stay, away).await;
+    cluster.launch(follower, disk).await;
+    cluster.caught_up(&stay, follower).await;
     let purged = async {
         while stay
             .iter()
@@ -151,15 +151,15 @@ async fn what_was_kept_for_a_replica_goes_when_it_has_caught_up_though_nobody_pr
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(LONG, purged)
+    tokio::time::timeout(TEST_TIMEOUT, purged)
         .await
         .expect("the log is kept for nobody");
 }
 
-const OTHERS: [u64; 3] = [1, 2, 3];
+const VOTERS: [u64; 3] = [1, 2, 3];
 
 /// Returns a three-voter cluster, and the disk and next index of a stopped learner whose next entry has been purged.
-async fn one_behind() -> (Cluster, Disk, u64) {
+async fn cluster_with_stale_learner() -> (Cluster, Disk, u64) {
     let options = Options {
         dirty_bytes: 512,
         snapshot_bytes: 1024,
@@ -167,14 +167,14 @@ async fn one_behind() -> (Cluster, Disk, u64) {
         ..Options::default()
     };
     let mut cluster = Cluster::start_with(3, 1, options).await;
-    cluster.propose_all_at(&OTHERS, 0..100).await;
-    cluster.add_learner(&OTHERS, 4).await;
-    cluster.caught_up(&OTHERS, 4).await;
-    cluster.settled().await;
+    cluster.propose_all_at(&VOTERS, 0..100).await;
+    cluster.add_learner(&VOTERS, 4).await;
+    cluster.caught_up(&VOTERS, 4).await;
+    cluster.converged().await;
     let disk = cluster.stop(4).await;
     let next = disk.bounds(GROUP).next;
-    cluster.propose_all_at(&OTHERS, 100..300).await;
-    for id in OTHERS {
+    cluster.propose_all_at(&VOTERS, 100..300).await;
+    for id in VOTERS {
         let node = &cluster.nodes[&id];
         while node.disk.bounds(GROUP).first <= next + 50 {
             node.group.snapshot().await.unwrap();
@@ -191,16 +191,16 @@ async fn crashed(disk: &Disk) {
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(LONG, crashed)
+    tokio::time::timeout(TEST_TIMEOUT, crashed)
         .await
         .expect("nothing crashes");
 }
 
 /// Waits for a node to catch up, and asserts that its state and log equal the leader's.
-async fn check_whole(cluster: &Cluster, id: u64) {
-    cluster.caught_up(&OTHERS, id).await;
-    assert_eq!(cluster.settled().await, (0..300).collect::<Vec<_>>());
-    let leader = cluster.leader_of(&OTHERS).await;
+async fn assert_caught_up(cluster: &Cluster, id: u64) {
+    cluster.caught_up(&VOTERS, id).await;
+    assert_eq!(cluster.converged().await, (0..300).collect::<Vec<_>>());
+    let leader = cluster.leader_of(&VOTERS).await;
     let (old, new) = (&cluster.nodes[&leader].disk, &cluster.nodes[&id].disk);
     for index in 0..new.bounds(GROUP).next {
         assert_eq!(old.get(GROUP, index).unwrap(), new.get(GROUP, index).unwrap());
@@ -208,27 +208,27 @@ async fn check_whole(cluster: &Cluster, id: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_was_away_gets_the_entries_that_it_lacks() {
-    let (mut cluster, disk, next) = one_behind().await;
+async fn incremental_snapshot_sends_only_missing_entries() {
+    let (mut cluster, disk, next) = cluster_with_stale_learner().await;
     cluster.launch(4, disk).await;
-    check_whole(&cluster, 4).await;
+    assert_caught_up(&cluster, 4).await;
     let disk = &cluster.nodes[&4].disk;
     let restored = disk.restored();
     assert_eq!(restored, (next..disk.bounds(GROUP).first).collect::<Vec<_>>());
     let disk = cluster.stop(4).await;
     cluster.launch(4, disk).await;
-    check_whole(&cluster, 4).await;
+    assert_caught_up(&cluster, 4).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_lost_entries_gets_all() {
-    let (mut cluster, disk, _) = one_behind().await;
+async fn lossy_replica_gets_a_full_snapshot() {
+    let (mut cluster, disk, _) = cluster_with_stale_learner().await;
     let (done, marked) = tokio::sync::oneshot::channel();
-    let told = Box::new(|result| done.send(result).unwrap());
-    disk.set_note(GROUP, Note::Lossy, "lost".into(), told);
+    let callback = Box::new(|result| done.send(result).unwrap());
+    disk.set_note(GROUP, Note::Lossy, "lost".into(), callback);
     marked.await.unwrap().unwrap();
     cluster.launch(4, disk).await;
-    check_whole(&cluster, 4).await;
+    assert_caught_up(&cluster, 4).await;
     let disk = &cluster.nodes[&4].disk;
     let restored = disk.restored();
     assert_eq!(restored, (0..disk.bounds(GROUP).first).collect::<Vec<_>>());
@@ -236,22 +236,22 @@ async fn a_replica_that_lost_entries_gets_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_while_a_log_gets_what_it_lacks_does_no_harm() {
-    let (mut cluster, behind, next) = one_behind().await;
+async fn incremental_snapshot_survives_a_crash() {
+    let (mut cluster, behind, next) = cluster_with_stale_learner().await;
     for steps in (1..60).step_by(2) {
         // Remove the learner first. A leader that remembers its position would treat the older disk as a rollback.
-        cluster.remove_learner(&OTHERS, 4).await;
+        cluster.remove_learner(&VOTERS, 4).await;
         let disk = Disk::from(behind.crash((100, 100)));
         cluster.launch(4, disk.clone()).await;
         disk.crash_after(steps);
-        cluster.add_learner(&OTHERS, 4).await;
+        cluster.add_learner(&VOTERS, 4).await;
         tokio::select! {
             () = crashed(&disk) => {}
-            () = cluster.caught_up(&OTHERS, 4) => {}
+            () = cluster.caught_up(&VOTERS, 4) => {}
         }
-        let remains = cluster.kill(4);
-        cluster.launch(4, remains).await;
-        check_whole(&cluster, 4).await;
+        let image = cluster.kill(4);
+        cluster.launch(4, image).await;
+        assert_caught_up(&cluster, 4).await;
         let restored = cluster.nodes[&4].disk.restored();
         assert!(
             restored.iter().all(|index| *index >= next),
@@ -262,18 +262,18 @@ async fn a_crash_while_a_log_gets_what_it_lacks_does_no_harm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_from_the_middle_of_an_installation_is_an_older_one_when_the_node_went_on() {
-    let (mut cluster, disk, _) = one_behind().await;
-    disk.crash_behind(Note::Installing);
+async fn rollback_to_the_middle_of_an_installation_is_detected() {
+    let (mut cluster, disk, _) = cluster_with_stale_learner().await;
+    disk.crash_after_note(Note::Installing);
     cluster.launch(4, disk.clone()).await;
     crashed(&disk).await;
     let disk = cluster.kill(4);
     let old = disk.copy();
     cluster.launch(4, disk).await;
-    check_whole(&cluster, 4).await;
+    assert_caught_up(&cluster, 4).await;
     for number in 300..310 {
-        cluster.propose_all_at(&OTHERS, [number]).await;
-        cluster.caught_up(&OTHERS, 4).await;
+        cluster.propose_all_at(&VOTERS, [number]).await;
+        cluster.caught_up(&VOTERS, 4).await;
         cluster.kill(4);
         match cluster.try_launch(4, Disk::from(old.clone())).await {
             Err(StartError::RolledBack { .. }) => return,

@@ -10,69 +10,75 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::incoming::Incoming;
+use crate::incoming::AcceptedConnection;
 
 /// Initial and maximum delay after a failed `accept`.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+const ACCEPT_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 /// Minimum interval between log messages about failed or rejected connections.
-const SAY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns the endless stream of accepted connections. Those beyond `max_connections` open ones are closed immediately.
-pub fn connections(listener: TcpListener, most: usize) -> impl Stream<Item = io::Result<Incoming>> {
-    let door = Door {
+pub fn connections(
+    listener: TcpListener,
+    max_connections: usize,
+) -> impl Stream<Item = io::Result<AcceptedConnection>> {
+    let acceptor = Acceptor {
         listener,
-        most,
-        places: Arc::new(Semaphore::new(most)),
-        said: None,
+        max_connections,
+        permits: Arc::new(Semaphore::new(max_connections)),
+        logged_at: None,
     };
-    stream::unfold(door, |mut door| async move {
-        let taken = door.take().await;
-        Some((Ok(taken), door))
+    stream::unfold(acceptor, |mut acceptor| async move {
+        let connection = acceptor.accept().await;
+        Some((Ok(connection), acceptor))
     })
 }
 
-struct Door {
+struct Acceptor {
     listener: TcpListener,
-    most: usize,
-    places: Arc<Semaphore>,
+    max_connections: usize,
+    permits: Arc<Semaphore>,
     /// The time of the last log message.
-    said: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
-impl Door {
+impl Acceptor {
     /// Accepts the next connection. Backs off after an error such as running out of file descriptors: the connection stays in
     /// the backlog, so retrying immediately would spin.
-    async fn take(&mut self) -> Incoming {
-        let mut pause = PAUSE.0;
+    async fn accept(&mut self) -> AcceptedConnection {
+        let mut delay = ACCEPT_BACKOFF.0;
         loop {
             match self.listener.accept().await {
-                Ok((stream, from)) => match Arc::clone(&self.places).try_acquire_owned() {
-                    Ok(place) => {
-                        crate::watched::tune(&stream);
-                        return Incoming::new(stream, place);
+                Ok((stream, from)) => match Arc::clone(&self.permits).try_acquire_owned() {
+                    Ok(permit) => {
+                        crate::liveness::configure_socket(&stream);
+                        return AcceptedConnection::new(stream, permit);
                     }
                     Err(_) => {
-                        let (from, most) = (from.ip().to_canonical(), self.most);
-                        self.complain(format_args!(
-                            "cluster connection from {from} rejected: connection limit reached ({most})"
+                        let (from, max_connections) = (from.ip().to_canonical(), self.max_connections);
+                        self.log_throttled(format_args!(
+                            "cluster connection from {from} rejected: connection limit reached ({max_connections})"
                         ));
                     }
                 },
                 Err(error) => {
-                    self.complain(format_args!(
+                    self.log_throttled(format_args!(
                         "cannot accept cluster connection: {error}; retrying"
                     ));
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE.1);
+                    tokio::time::sleep(delay).await;
+                    delay = (delay * 2).min(ACCEPT_BACKOFF.1);
                 }
             }
         }
     }
 
-    fn complain(&mut self, what: fmt::Arguments<'_>) {
-        if self.said.is_none_or(|said| said.elapsed() >= SAY) {
-            self.said = Some(Instant::now());
-            tracing::error!("{what}");
+    fn log_throttled(&mut self, message: fmt::Arguments<'_>) {
+        if self
+            .logged_at
+            .is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL)
+        {
+            self.logged_at = Some(Instant::now());
+            tracing::error!("{message}");
         }
     }
 }

@@ -26,7 +26,7 @@ pub struct Calls {
 
 struct State {
     outbox: Outbox,
-    waiting: BTreeMap<u64, Call>,
+    pending: BTreeMap<u64, Call>,
     /// The last time the connection transferred data.
     progress_at: Instant,
     /// The newest call with a response. Requests arrive in order, so all earlier ones have been delivered.
@@ -34,33 +34,33 @@ struct State {
 }
 
 struct Call {
-    answer: oneshot::Sender<Result<Bytes, CallError>>,
+    reply: oneshot::Sender<Result<Bytes, CallError>>,
     /// The time the request was known to be delivered. Later traffic does not count as progress of this call.
     delivered_at: Option<Instant>,
 }
 
 impl State {
-    fn answered(&mut self, frame: Frame) {
+    fn on_response(&mut self, frame: Frame) {
         if frame.call > self.delivered {
-            for (_, call) in self.waiting.range_mut(self.delivered..frame.call) {
+            for (_, call) in self.pending.range_mut(self.delivered..frame.call) {
                 call.delivered_at = Some(self.progress_at);
             }
             self.delivered = frame.call;
         }
-        let Some(call) = self.waiting.remove(&frame.call) else {
+        let Some(call) = self.pending.remove(&frame.call) else {
             return;
         };
-        let answer = if frame.lost {
+        let reply = if frame.lost {
             Err(CallError::Lost)
         } else {
             Ok(frame.body.into_bytes())
         };
         // The caller may have just timed out.
-        let _ = call.answer.send(answer);
+        let _ = call.reply.send(reply);
     }
 
     fn progress_of(&self, number: u64) -> Instant {
-        let delivered_at = self.waiting.get(&number).and_then(|call| call.delivered_at);
+        let delivered_at = self.pending.get(&number).and_then(|call| call.delivered_at);
         delivered_at.unwrap_or(self.progress_at)
     }
 }
@@ -70,7 +70,7 @@ impl Calls {
         Arc::new(Calls {
             state: Mutex::new(State {
                 outbox: Outbox::new(max_bytes, greeting),
-                waiting: BTreeMap::new(),
+                pending: BTreeMap::new(),
                 progress_at: Instant::now(),
                 delivered: 0,
             }),
@@ -85,36 +85,36 @@ impl Calls {
         self.lock().outbox.push(body, false, |_| 0).map(drop)
     }
 
-    pub fn call(self: &Arc<Calls>, body: Body) -> Result<Waiting, CallError> {
+    pub fn call(self: &Arc<Calls>, body: Body) -> Result<PendingCall, CallError> {
         let mut state = self.lock();
-        if state.waiting.len() >= MAX_CALLS {
+        if state.pending.len() >= MAX_CALLS {
             return Err(CallError::Full);
         }
         let number = state.outbox.push(body, false, |number| number)?;
-        let (answer, answered) = oneshot::channel();
-        state.waiting.insert(
+        let (reply, response) = oneshot::channel();
+        state.pending.insert(
             number,
             Call {
-                answer,
+                reply,
                 delivered_at: None,
             },
         );
-        Ok(Waiting {
+        Ok(PendingCall {
             calls: self.clone(),
             number,
-            answered,
+            response,
         })
     }
 
     /// Passes responses to their callers. An empty batch is the peer's report that it is still receiving data.
-    pub fn received(&self, frames: Vec<Frame>) {
+    pub fn on_frames(&self, frames: Vec<Frame>) {
         let mut state = self.lock();
         state.progress_at = Instant::now();
-        frames.into_iter().for_each(|frame| state.answered(frame));
+        frames.into_iter().for_each(|frame| state.on_response(frame));
     }
 
     /// Records that the connection is transferring data.
-    pub fn moved(&self) {
+    pub fn on_progress(&self) {
         let mut state = self.lock();
         state.progress_at = Instant::now();
         state.outbox.report_progress();
@@ -122,17 +122,17 @@ impl Calls {
 
     /// Fails all pending calls after the stream has closed.
     pub fn close(&self) {
-        let (waiting, unsent) = {
+        let (pending, unsent) = {
             let mut state = self.lock();
             let unsent = state.outbox.close();
-            (std::mem::take(&mut state.waiting), unsent)
+            (std::mem::take(&mut state.pending), unsent)
         };
-        for (number, Call { answer, .. }) in waiting {
+        for (number, Call { reply, .. }) in pending {
             let error = match unsent.binary_search(&number) {
                 Ok(_) => CallError::Unreachable,
                 Err(_) => CallError::Lost,
             };
-            let _ = answer.send(Err(error));
+            let _ = reply.send(Err(error));
         }
     }
 
@@ -141,27 +141,27 @@ impl Calls {
     }
 
     /// Returns the queued bytes and the number of pending calls.
-    pub fn load(&self) -> (usize, usize) {
+    pub fn backlog(&self) -> (usize, usize) {
         let state = self.lock();
-        (state.outbox.bytes(), state.waiting.len())
+        (state.outbox.bytes(), state.pending.len())
     }
 }
 
 /// A submitted call. Dropping it does not cancel the request.
-pub struct Waiting {
+pub struct PendingCall {
     calls: Arc<Calls>,
     number: u64,
-    answered: oneshot::Receiver<Result<Bytes, CallError>>,
+    response: oneshot::Receiver<Result<Bytes, CallError>>,
 }
 
-impl Waiting {
+impl PendingCall {
     /// Waits for the response. On a timeout, a request that is still queued is withdrawn.
-    pub fn answer(mut self, timeout: Duration) -> impl Future<Output = Result<Bytes, CallError>> + Send {
+    pub fn wait(mut self, timeout: Duration) -> impl Future<Output = Result<Bytes, CallError>> + Send {
         let mut deadline = Instant::now() + timeout;
         async move {
             loop {
-                if let Ok(answer) = tokio::time::timeout_at(deadline, &mut self.answered).await {
-                    return answer.unwrap_or(Err(CallError::Lost));
+                if let Ok(reply) = tokio::time::timeout_at(deadline, &mut self.response).await {
+                    return reply.unwrap_or(Err(CallError::Lost));
                 }
                 let mut state = self.calls.lock();
                 deadline = state.progress_of(self.number) + timeout;
@@ -174,9 +174,9 @@ impl Waiting {
     }
 }
 
-impl Drop for Waiting {
+impl Drop for PendingCall {
     fn drop(&mut self) {
-        self.calls.lock().waiting.remove(&self.number);
+        self.calls.lock().pending.remove(&self.number);
     }
 }
 
@@ -188,21 +188,21 @@ mod tests {
     async fn progress_extends_a_call_until_it_is_delivered() {
         let second = Duration::from_secs(1);
         let calls = Calls::new(1 << 20, Greeting::default());
-        let call = || tokio::spawn(calls.call(Body::default()).unwrap().answer(2 * second));
-        let (ignored, answered) = (call(), call());
+        let call = || tokio::spawn(calls.call(Body::default()).unwrap().wait(2 * second));
+        let (ignored, response) = (call(), call());
         let transfer = async || {
             for _ in 0..10 {
                 tokio::time::sleep(second).await;
-                calls.received(Vec::new());
+                calls.on_frames(Vec::new());
             }
         };
         transfer().await;
         assert!(!ignored.is_finished());
-        calls.received(vec![Frame {
+        calls.on_frames(vec![Frame {
             call: 2,
             ..Frame::default()
         }]);
-        assert_eq!(answered.await.unwrap(), Ok(Bytes::new()));
+        assert_eq!(response.await.unwrap(), Ok(Bytes::new()));
         transfer().await;
         assert!(ignored.is_finished());
         assert_eq!(ignored.await.unwrap(), Err(CallError::TimedOut));

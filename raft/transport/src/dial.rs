@@ -11,31 +11,31 @@ use tonic::{Code, Status, Streaming};
 
 use crate::calls::Calls;
 use crate::error::StreamError;
+use crate::liveness::Progress;
 use crate::network::Connector;
 use crate::peer::Peer;
 use crate::rpc::{self, Client};
+use crate::sniff::FirstBytes;
 use crate::transport::{Shared, WINDOW_BYTES};
-use crate::watched::Progress;
-use crate::witness::First;
-use crate::{Hello, MeetError, Service};
+use crate::{Hello, PeerConnectError, Service};
 
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the handshake on a new connection or stream.
-pub const GREETING: Duration = Duration::from_secs(2);
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval and timeout of HTTP/2 pings. They only generate traffic on an idle connection: `MonitoredIo` detects a dead one.
 pub const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// Initial and maximum delay between connection attempts.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// Keeps one service's stream to a peer connected, until the task is aborted.
-pub async fn keep(shared: Arc<Shared>, peer: Arc<Peer>, service: Service) {
-    let mut pause = PAUSE.0;
+pub async fn maintain_stream(shared: Arc<Shared>, peer: Arc<Peer>, service: Service) {
+    let mut delay = RECONNECT_BACKOFF.0;
     loop {
         match open(&shared, &peer, service).await {
             Ok((calls, frames)) => {
-                pause = PAUSE.0;
-                let why = carry(&shared, &peer, service, calls, frames).await;
-                tracing::info!(peer = peer.id, ?service, "RPC stream to peer closed: {why}");
+                delay = RECONNECT_BACKOFF.0;
+                let reason = receive_responses(&shared, &peer, service, calls, frames).await;
+                tracing::info!(peer = peer.id, ?service, "RPC stream to peer closed: {reason}");
             }
             // Expected from a client-only node, which has no Raft services.
             Err(StreamError::Status(status)) if status.code() == Code::Unimplemented => {
@@ -46,51 +46,54 @@ pub async fn keep(shared: Arc<Shared>, peer: Arc<Peer>, service: Service) {
                     peer.address
                 );
             }
-            Err(StreamError::Meet(error)) => shared.is_not_met(&peer.address, &error),
-            Err(error) => shared.complain(&format!(
+            Err(StreamError::Connect(error)) => shared.log_connect_error(&peer.address, &error),
+            Err(error) => shared.warn_throttled(&format!(
                 "cannot open RPC stream to the node at {}: {error}",
                 peer.address
             )),
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE.1);
+        tokio::time::sleep(delay).await;
+        delay = (delay * 2).min(RECONNECT_BACKOFF.1);
     }
 }
 
 /// An established connection, and the first bytes received on it.
-struct Reached {
+struct PeerConnection {
     client: Client,
-    first: First,
+    first_bytes: FirstBytes,
     progress: Progress,
     has_tls: bool,
 }
 
-impl Reached {
+impl PeerConnection {
     /// Diagnoses a failed call on this connection.
-    fn why(&self, status: &Status) -> MeetError {
+    fn diagnose(&self, status: &Status) -> PeerConnectError {
         match status.code() {
-            Code::Unauthenticated => MeetError::Login,
-            _ => MeetError::of(status, self.first.bytes(), self.has_tls),
+            Code::Unauthenticated => PeerConnectError::Login,
+            _ => PeerConnectError::diagnose(status, self.first_bytes.bytes(), self.has_tls),
         }
     }
 }
 
-async fn connect(shared: &Shared, address: &str) -> Result<Reached, MeetError> {
+async fn connect(shared: &Shared, address: &str) -> Result<PeerConnection, PeerConnectError> {
     let tls = &shared.options.tls;
     let scheme = if tls.is_some() { "https" } else { "http" };
-    let endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(|_| MeetError::Address)?;
-    let first = First::default();
-    let why = |error: tonic::transport::Error| MeetError::of(&error, first.bytes(), tls.is_some());
+    let endpoint =
+        Endpoint::from_shared(format!("{scheme}://{address}")).map_err(|_| PeerConnectError::Address)?;
+    let first_bytes = FirstBytes::default();
+    let diagnose = |error: tonic::transport::Error| {
+        PeerConnectError::diagnose(&error, first_bytes.bytes(), tls.is_some())
+    };
     let endpoint = match tls {
         None => endpoint,
         Some(tls) => {
-            let (host, _) = address.rsplit_once(':').ok_or(MeetError::Address)?;
-            tls.dial(endpoint, host.trim_start_matches('[').trim_end_matches(']'))
-                .map_err(why)?
+            let (host, _) = address.rsplit_once(':').ok_or(PeerConnectError::Address)?;
+            tls.configure_endpoint(endpoint, host.trim_start_matches('[').trim_end_matches(']'))
+                .map_err(diagnose)?
         }
     };
     let endpoint = endpoint
-        .connect_timeout(CONNECT)
+        .connect_timeout(CONNECT_TIMEOUT)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .http2_keep_alive_interval(KEEP_ALIVE.0)
@@ -99,19 +102,19 @@ async fn connect(shared: &Shared, address: &str) -> Result<Reached, MeetError> {
     let progress = Progress::default();
     let connector = Connector::new(
         shared.options.network.clone(),
-        CONNECT,
-        first.clone(),
+        CONNECT_TIMEOUT,
+        first_bytes.clone(),
         progress.clone(),
     );
     // The endpoint's own timeout does not cover DNS resolution.
-    let channel = timeout(2 * CONNECT, endpoint.connect_with_connector(connector))
+    let channel = timeout(2 * CONNECT_TIMEOUT, endpoint.connect_with_connector(connector))
         .await
-        .map_err(|_| MeetError::Silent)?
-        .map_err(why)?;
-    Ok(Reached {
+        .map_err(|_| PeerConnectError::TimedOut)?
+        .map_err(diagnose)?;
+    Ok(PeerConnection {
         client: rpc::client(channel),
         has_tls: tls.is_some(),
-        first,
+        first_bytes,
         progress,
     })
 }
@@ -121,51 +124,57 @@ async fn open(
     peer: &Peer,
     service: Service,
 ) -> Result<(Arc<Calls>, Streaming<Frames>), StreamError> {
-    let mut reached = connect(shared, &peer.address).await?;
+    let mut connection = connect(shared, &peer.address).await?;
     let calls = Calls::new(
         shared.options.max_waiting_bytes,
         shared.greeting(service, peer.id),
     );
-    let moving = calls.clone();
-    reached.progress.subscribe(move || moving.moved());
+    let notified = calls.clone();
+    connection.progress.subscribe(move || notified.on_progress());
     let sent = calls.clone();
     let outgoing = stream::poll_fn(move |cx| sent.poll_frames(cx));
-    let opened = timeout(GREETING, reached.client.exchange(rpc::request(shared, outgoing))).await;
-    let opened = opened.map_err(|_| StreamError::Slow)?;
+    let opened = timeout(
+        HANDSHAKE_TIMEOUT,
+        connection.client.exchange(rpc::request(shared, outgoing)),
+    )
+    .await;
+    let opened = opened.map_err(|_| StreamError::TimedOut)?;
     let mut frames = opened
         .map_err(|status| match status.code() {
             // The peer is a cluster node, and its status explains the rejection.
             Code::FailedPrecondition | Code::Unimplemented => StreamError::Status(status),
-            _ => reached.why(&status).into(),
+            _ => connection.diagnose(&status).into(),
         })?
         .into_inner();
-    let first = timeout(GREETING, frames.message()).await;
-    let first = first.map_err(|_| StreamError::Slow)??.ok_or(StreamError::Ended)?;
+    let first = timeout(HANDSHAKE_TIMEOUT, frames.message()).await;
+    let first = first
+        .map_err(|_| StreamError::TimedOut)??
+        .ok_or(StreamError::Ended)?;
     let greeting = first.greeting.ok_or(StreamError::NoGreeting)?;
     shared.check(&greeting)?;
     if greeting.node_id != peer.id {
-        return Err(StreamError::Other {
+        return Err(StreamError::WrongNode {
             found: greeting.node_id,
         });
     }
-    peer.set_level(greeting.level);
+    peer.set_format_version(greeting.level);
     Ok((calls, frames))
 }
 
 /// Receives responses until the stream ends, and returns the reason that it ended.
-async fn carry(
+async fn receive_responses(
     shared: &Shared,
     peer: &Peer,
     service: Service,
     calls: Arc<Calls>,
     mut frames: Streaming<Frames>,
 ) -> StreamError {
-    let _up = Up::new(shared, peer, service, calls.clone());
+    let _connected = ConnectedGuard::new(shared, peer, service, calls.clone());
     loop {
         match frames.message().await {
             Ok(Some(Frames { frames, .. })) => {
-                if !shared.is_deaf_to(peer.id) {
-                    calls.received(frames);
+                if !shared.is_blocked(peer.id) {
+                    calls.on_frames(frames);
                 }
             }
             Ok(None) => return StreamError::Ended,
@@ -175,19 +184,19 @@ async fn carry(
 }
 
 /// Marks a stream as connected until dropped, and notifies the handler of both changes.
-struct Up<'a> {
+struct ConnectedGuard<'a> {
     shared: &'a Shared,
     peer: &'a Peer,
     service: Service,
 }
 
-impl<'a> Up<'a> {
-    fn new(shared: &'a Shared, peer: &'a Peer, service: Service, calls: Arc<Calls>) -> Up<'a> {
-        peer.lane(service).open(calls);
+impl<'a> ConnectedGuard<'a> {
+    fn new(shared: &'a Shared, peer: &'a Peer, service: Service, calls: Arc<Calls>) -> ConnectedGuard<'a> {
+        peer.stream(service).open(calls);
         if let Some(handler) = shared.handler(service) {
-            handler.up(peer.id);
+            handler.on_connected(peer.id);
         }
-        Up {
+        ConnectedGuard {
             shared,
             peer,
             service,
@@ -195,19 +204,20 @@ impl<'a> Up<'a> {
     }
 }
 
-impl Drop for Up<'_> {
+impl Drop for ConnectedGuard<'_> {
     fn drop(&mut self) {
-        self.peer.lane(self.service).close();
+        self.peer.stream(self.service).close();
         if let Some(handler) = self.shared.handler(self.service) {
-            handler.down(self.peer.id);
+            handler.on_disconnected(self.peer.id);
         }
     }
 }
 
 /// Requests the identity of the node at an address.
-pub async fn meet(shared: &Shared, address: &str) -> Result<Hello, MeetError> {
-    let mut reached = connect(shared, address).await?;
-    let met = reached.client.meet(rpc::request(shared, MeetRequest {})).await;
-    met.map(tonic::Response::into_inner)
-        .map_err(|status| reached.why(&status))
+pub async fn fetch_hello(shared: &Shared, address: &str) -> Result<Hello, PeerConnectError> {
+    let mut connection = connect(shared, address).await?;
+    let response = connection.client.meet(rpc::request(shared, MeetRequest {})).await;
+    response
+        .map(tonic::Response::into_inner)
+        .map_err(|status| connection.diagnose(&status))
 }

@@ -1,6 +1,6 @@
 //! Errors of calls, sends and stream setup.
 
-use crate::{MeetError, NodeId};
+use crate::{NodeId, PeerConnectError};
 
 /// The reason that a call has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,11 +48,11 @@ impl From<SendError> for CallError {
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
     #[error(transparent)]
-    Meet(#[from] MeetError),
+    Connect(#[from] PeerConnectError),
     #[error("{}", .0.message())]
     Status(#[from] tonic::Status),
     #[error("peer timed out")]
-    Slow,
+    TimedOut,
     #[error("peer closed the stream")]
     Ended,
     #[error("peer sent no handshake")]
@@ -62,13 +62,13 @@ pub enum StreamError {
     #[error("peer belongs to cluster `{theirs}`, but this node belongs to `{ours}`")]
     Cluster { theirs: String, ours: String },
     #[error("peer has the same ID as this node ({0})")]
-    Same(NodeId),
+    SameNodeId(NodeId),
     #[error("peer supports format version {theirs}, but the cluster uses format version {used}: upgrade it")]
-    Level { theirs: u32, used: u32 },
+    FormatVersion { theirs: u32, used: u32 },
     #[error("address belongs to a different node ({found})")]
-    Other { found: NodeId },
+    WrongNode { found: NodeId },
     #[error("the node was removed from the cluster")]
-    Gone,
+    Removed,
     #[error("no handler for service {0}")]
     Service(u32),
 }

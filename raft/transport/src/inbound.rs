@@ -13,11 +13,11 @@ use tokio::time::timeout;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
-use crate::answers::Answers;
-use crate::dial::GREETING;
+use crate::dial::HANDSHAKE_TIMEOUT;
 use crate::error::StreamError;
+use crate::liveness::Origin;
+use crate::responses::Responses;
 use crate::transport::Shared;
-use crate::watched::Origin;
 use crate::{Handler, NodeId, Service};
 
 /// The gRPC service behind the cluster port.
@@ -46,17 +46,17 @@ impl Inbound {
 
     /// Spawns the reader of a stream, or drops the stream after shutdown. An earlier stream of the same peer and service is
     /// stopped first, so that its frames cannot be handled after newer ones.
-    fn read(&self, reader: Reader, frames: Streaming<Frames>) {
+    fn spawn_reader(&self, reader: Reader, frames: Streaming<Frames>) {
         let mut readers = self.readers.lock();
         let Some(readers) = readers.as_mut() else { return };
         readers.retain(|_, task| !task.is_finished());
         let key = (reader.from, reader.service);
-        let before = readers.remove(&key);
+        let previous = readers.remove(&key);
         let task = tokio::spawn(async move {
-            if let Some(before) = before {
-                before.abort();
+            if let Some(previous) = previous {
+                previous.abort();
                 // The previous reader was aborted or had already finished.
-                let _ = before.await;
+                let _ = previous.await;
             }
             reader.run(frames).await;
         });
@@ -64,11 +64,11 @@ impl Inbound {
     }
 
     /// Checks the request's credentials, if the cluster requires any.
-    pub fn let_in(&self, metadata: &MetadataMap, from: Option<SocketAddr>) -> Result<(), Status> {
+    pub fn authenticate(&self, metadata: &MetadataMap, from: Option<SocketAddr>) -> Result<(), Status> {
         match &self.shared.options.login {
-            Some(login) if !login.is_shown(metadata) => {
+            Some(login) if !login.matches(metadata) => {
                 let from = from.map_or_else(String::new, |from| format!(" at {}", from.ip().to_canonical()));
-                self.shared.complain(&format!(
+                self.shared.warn_throttled(&format!(
                     "node{from} rejected: authentication failed (wrong or missing credentials)"
                 ));
                 Err(Status::unauthenticated("invalid username or password"))
@@ -83,10 +83,10 @@ impl Inbound {
         from: Option<SocketAddr>,
     ) -> Result<(Service, Arc<dyn Handler>), StreamError> {
         self.shared.check(greeting)?;
-        self.shared.meet(greeting, from);
-        let own = self.shared.options.node_id;
-        if greeting.to != 0 && greeting.to != own {
-            return Err(StreamError::Other { found: own });
+        self.shared.record_discovered(greeting, from);
+        let own_id = self.shared.options.node_id;
+        if greeting.to != 0 && greeting.to != own_id {
+            return Err(StreamError::WrongNode { found: own_id });
         }
         let unknown = || StreamError::Service(greeting.service);
         let service = Service::from_number(greeting.service).ok_or_else(unknown)?;
@@ -101,7 +101,7 @@ impl Inbound {
         mut frames: Streaming<Frames>,
         origin: Origin,
     ) -> Result<BoxStream<'static, Result<Frames, Status>>, Status> {
-        let first = timeout(GREETING, frames.message())
+        let first = timeout(HANDSHAKE_TIMEOUT, frames.message())
             .await
             .map_err(|_| Status::deadline_exceeded("no handshake received"))??;
         let greeting = first
@@ -119,28 +119,28 @@ impl Inbound {
                 }
                 // Expected after a node's ID changes: nodes, including this one, dial the old ID until they learn of the new
                 // one.
-                StreamError::Other { .. } | StreamError::Same(_) => tracing::debug!("{line}"),
-                _ => self.shared.complain(&line),
+                StreamError::WrongNode { .. } | StreamError::SameNodeId(_) => tracing::debug!("{line}"),
+                _ => self.shared.warn_throttled(&line),
             }
             Status::failed_precondition(refused)
         })?;
         let max_bytes = self.shared.options.max_waiting_bytes;
-        let answers = Answers::new(from, max_bytes, self.shared.greeting(service, from));
-        let (shared, moving) = (self.shared.clone(), answers.clone());
+        let responses = Responses::new(from, max_bytes, self.shared.greeting(service, from));
+        let (shared, notified) = (self.shared.clone(), responses.clone());
         origin.progress.subscribe(move || {
-            if !shared.is_deaf_to(from) {
-                moving.report_progress();
+            if !shared.is_blocked(from) {
+                notified.report_progress();
             }
         });
-        let outgoing = answers.clone();
+        let outgoing = responses.clone();
         let reader = Reader {
             shared: self.shared.clone(),
             from,
             service,
             handler,
-            answers,
+            responses,
         };
-        self.read(reader, frames);
+        self.spawn_reader(reader, frames);
         let outgoing = stream::poll_fn(move |cx| outgoing.poll_frames(cx).map(|some| some.map(Ok)));
         Ok(outgoing.boxed())
     }
@@ -157,22 +157,22 @@ struct Reader {
     from: NodeId,
     service: Service,
     handler: Arc<dyn Handler>,
-    answers: Arc<Answers>,
+    responses: Arc<Responses>,
 }
 
 impl Reader {
     async fn run(self, mut frames: Streaming<Frames>) {
         while let Ok(Some(received)) = frames.message().await {
             for frame in received.frames {
-                if self.shared.is_deaf_to(self.from) {
+                if self.shared.is_blocked(self.from) {
                     continue;
                 }
                 let body = frame.body.into_bytes();
                 if frame.call == 0 {
                     self.handler.message(self.from, body);
                 } else {
-                    let answer = self.answers.open(frame.call, body.len()).await;
-                    self.handler.request(self.from, body, answer);
+                    let responder = self.responses.register(frame.call, body.len()).await;
+                    self.handler.request(self.from, body, responder);
                 }
             }
         }
@@ -181,6 +181,6 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.answers.close();
+        self.responses.close();
     }
 }

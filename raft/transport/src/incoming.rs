@@ -10,58 +10,56 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-use crate::dial::GREETING;
+use crate::dial::HANDSHAKE_TIMEOUT;
 
 /// Length of the HTTP/2 preface. A node immediately sends at least this much, with or without TLS.
 const PREFACE_BYTES: usize = 24;
 
 /// Holds a connection permit until it is closed. Reads time out unless the preface arrives promptly.
-pub struct Incoming {
+pub struct AcceptedConnection {
     stream: TcpStream,
     /// `None` once the preface has arrived.
-    beginning: Option<Beginning>,
-    _place: OwnedSemaphorePermit,
+    preface: Option<PendingPreface>,
+    _permit: OwnedSemaphorePermit,
 }
 
-struct Beginning {
+struct PendingPreface {
     missing_bytes: usize,
-    patience: Pin<Box<Sleep>>,
+    deadline: Pin<Box<Sleep>>,
 }
 
-impl Incoming {
-    pub fn new(stream: TcpStream, place: OwnedSemaphorePermit) -> Incoming {
-        Incoming {
+impl AcceptedConnection {
+    pub fn new(stream: TcpStream, permit: OwnedSemaphorePermit) -> AcceptedConnection {
+        AcceptedConnection {
             stream,
-            beginning: Some(Beginning {
+            preface: Some(PendingPreface {
                 missing_bytes: PREFACE_BYTES,
-                patience: Box::pin(sleep(GREETING)),
+                deadline: Box::pin(sleep(HANDSHAKE_TIMEOUT)),
             }),
-            _place: place,
+            _permit: permit,
         }
     }
 }
 
-impl AsyncRead for Incoming {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buf.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(cx, buf);
-        let Some(beginning) = &mut this.beginning else {
+        let Some(preface) = &mut this.preface else {
             return read;
         };
-        beginning.missing_bytes = beginning
-            .missing_bytes
-            .saturating_sub(buf.filled().len() - before);
-        if beginning.missing_bytes == 0 {
-            this.beginning = None;
-        } else if read.is_pending() && beginning.patience.as_mut().poll(cx).is_ready() {
+        preface.missing_bytes = preface.missing_bytes.saturating_sub(buf.filled().len() - before);
+        if preface.missing_bytes == 0 {
+            this.preface = None;
+        } else if read.is_pending() && preface.deadline.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         read
     }
 }
 
-impl AsyncWrite for Incoming {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
@@ -87,7 +85,7 @@ impl AsyncWrite for Incoming {
     }
 }
 
-impl Connected for Incoming {
+impl Connected for AcceptedConnection {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {

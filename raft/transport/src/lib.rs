@@ -6,34 +6,34 @@
 //! tonic. Payloads are opaque to it.
 
 mod accept;
-mod answers;
 mod calls;
+mod diagnose;
 mod dial;
 mod error;
 mod inbound;
 mod incoming;
+mod liveness;
+mod log_throttle;
 mod login;
 mod network;
 mod outbox;
 mod peer;
+mod responses;
 mod rpc;
-mod said;
+mod sniff;
 mod tls;
 mod transport;
-mod unmet;
-mod watched;
-mod witness;
 
-pub use answers::Answer;
+pub use diagnose::PeerConnectError;
 pub use error::{CallError, SendError};
 pub use login::Login;
 pub use mainstem_rpc::cluster::Hello;
 pub use mainstem_rpc::{Body, MAX_BODY_BYTES};
 pub use network::{Network, Wire};
-pub use peer::{LaneStatus, PeerStatus};
+pub use peer::{PeerStatus, StreamStatus};
+pub use responses::Responder;
 pub use tls::{Tls, TlsError};
 pub use transport::{Options, Transport};
-pub use unmet::MeetError;
 
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
@@ -45,7 +45,7 @@ pub type NodeId = u64;
 const PROTOCOL: u32 = 1;
 
 /// The format version assumed for a node that announces none.
-const FIRST_LEVEL: u32 = 1;
+const FIRST_FORMAT_VERSION: u32 = 1;
 
 /// The purpose of a stream. Each peer has one stream per service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -76,7 +76,7 @@ impl Service {
         Service::ALL.into_iter().find(|service| *service as u32 == number)
     }
 
-    fn place(self) -> usize {
+    fn index(self) -> usize {
         self as usize - 1
     }
 }
@@ -87,11 +87,11 @@ pub trait Handler: Send + Sync + 'static {
     fn message(&self, from: NodeId, body: Bytes);
 
     /// Handles a request. The response may be sent later, from any task and in any order.
-    fn request(&self, from: NodeId, body: Bytes, answer: Answer);
+    fn request(&self, from: NodeId, body: Bytes, responder: Responder);
 
     /// Called when this node's outgoing stream to the peer is connected.
-    fn up(&self, _peer: NodeId) {}
+    fn on_connected(&self, _peer: NodeId) {}
 
     /// Called when that stream is closed. Requests without a response may or may not have been delivered.
-    fn down(&self, _peer: NodeId) {}
+    fn on_disconnected(&self, _peer: NodeId) {}
 }

@@ -7,7 +7,7 @@ use tonic::Request;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 /// The gRPC metadata key of the credentials.
-const KEY: &str = "login-bin";
+const METADATA_KEY: &str = "login-bin";
 
 /// The credentials that a node presents to its peers.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -29,15 +29,17 @@ impl Login {
         [self.user.as_bytes(), self.password.as_bytes()].join(&0)
     }
 
-    pub(crate) fn show<T>(&self, request: &mut Request<T>) {
+    pub(crate) fn attach<T>(&self, request: &mut Request<T>) {
         let value = MetadataValue::from_bytes(&self.bytes());
-        request.metadata_mut().insert_bin(KEY, value);
+        request.metadata_mut().insert_bin(METADATA_KEY, value);
     }
 
     /// Whether the request carries these credentials. Compares in constant time.
-    pub(crate) fn is_shown(&self, by: &MetadataMap) -> bool {
-        let shown = by.get_bin(KEY).and_then(|shown| shown.to_bytes().ok());
-        shown.is_some_and(|shown| bool::from(shown.as_ref().ct_eq(&self.bytes())))
+    pub(crate) fn matches(&self, metadata: &MetadataMap) -> bool {
+        let presented = metadata
+            .get_bin(METADATA_KEY)
+            .and_then(|presented| presented.to_bytes().ok());
+        presented.is_some_and(|presented| bool::from(presented.as_ref().ct_eq(&self.bytes())))
     }
 }
 
@@ -46,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_login_is_good() {
+    fn only_identical_credentials_match() {
         let login = |user: &str, password: &str| Login {
             user: user.to_owned(),
             password: password.to_owned(),
@@ -62,9 +64,9 @@ mod tests {
         for (shown, expected) in table {
             let mut request = Request::new(());
             if let Some(shown) = &shown {
-                shown.show(&mut request);
+                shown.attach(&mut request);
             }
-            assert_eq!(own.is_shown(request.metadata()), expected, "{shown:?}");
+            assert_eq!(own.matches(request.metadata()), expected, "{shown:?}");
         }
         assert!(!format!("{own:?}").contains("T0p"));
     }

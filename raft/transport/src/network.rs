@@ -13,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::http::Uri;
 use tonic::codegen::{Service, StdError};
 
-use crate::watched::{Progress, Watched, tune};
-use crate::witness::{First, Witness};
+use crate::liveness::{MonitoredIo, Progress, configure_socket};
+use crate::sniff::{FirstBytes, Sniffer};
 
 /// An ordered, bidirectional byte stream between two nodes.
 pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -29,71 +29,71 @@ pub trait Network: Debug + Send + Sync + 'static {
 
 /// The connector through which tonic opens connections.
 pub struct Connector {
-    way: Way,
+    dialer: Dialer,
     /// Captures the first bytes that the peer sends.
-    first: First,
+    first_bytes: FirstBytes,
     progress: Progress,
 }
 
-enum Way {
+enum Dialer {
     Tcp(HttpConnector),
-    Other(Arc<dyn Network>),
+    Custom(Arc<dyn Network>),
 }
 
 impl Connector {
     /// Uses TCP, with `connect_timeout`, if `network` is `None`.
     pub fn new(
         network: Option<Arc<dyn Network>>,
-        patience: Duration,
-        first: First,
+        connect_timeout: Duration,
+        first_bytes: FirstBytes,
         progress: Progress,
     ) -> Connector {
         let tcp = || {
             let mut tcp = HttpConnector::new();
             tcp.enforce_http(false);
 
-            tcp.set_connect_timeout(Some(patience));
+            tcp.set_connect_timeout(Some(connect_timeout));
             tcp
         };
         Connector {
-            way: network.map_or_else(|| Way::Tcp(tcp()), Way::Other),
-            first,
+            dialer: network.map_or_else(|| Dialer::Tcp(tcp()), Dialer::Custom),
+            first_bytes,
             progress,
         }
     }
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Watched<Witness>>;
+    type Response = TokioIo<MonitoredIo<Sniffer>>;
     type Error = StdError;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StdError>> {
-        match &mut self.way {
-            Way::Tcp(tcp) => tcp.poll_ready(cx).map_err(StdError::from),
-            Way::Other(_) => Poll::Ready(Ok(())),
+        match &mut self.dialer {
+            Dialer::Tcp(tcp) => tcp.poll_ready(cx).map_err(StdError::from),
+            Dialer::Custom(_) => Poll::Ready(Ok(())),
         }
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (first, progress) = (self.first.clone(), self.progress.clone());
-        let wire: BoxFuture<'static, Result<Box<dyn Wire>, StdError>> = match &mut self.way {
-            Way::Tcp(tcp) => {
+        let (first_bytes, progress) = (self.first_bytes.clone(), self.progress.clone());
+        let wire: BoxFuture<'static, Result<Box<dyn Wire>, StdError>> = match &mut self.dialer {
+            Dialer::Tcp(tcp) => {
                 let connecting = tcp.call(uri);
                 Box::pin(async move {
                     let stream = connecting.await?.into_inner();
-                    tune(&stream);
+                    configure_socket(&stream);
                     Ok(Box::new(stream) as Box<dyn Wire>)
                 })
             }
-            Way::Other(network) => {
+            Dialer::Custom(network) => {
                 let connecting = network.connect(uri.authority().map_or("", |authority| authority.as_str()));
                 Box::pin(async move { Ok(connecting.await?) })
             }
         };
         Box::pin(async move {
-            Ok(TokioIo::new(Watched::new(
-                Witness::new(wire.await?, first),
+            Ok(TokioIo::new(MonitoredIo::new(
+                Sniffer::new(wire.await?, first_bytes),
                 progress,
             )))
         })

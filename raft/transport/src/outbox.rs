@@ -9,10 +9,10 @@ use mainstem_rpc::{Body, Frame, MAX_BODY_BYTES};
 use crate::error::SendError;
 
 /// Queued frames are batched up to about this size, so that many small ones cost one write.
-const TOGETHER_BYTES: usize = 256 << 10;
+const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// Overhead counted for each frame in addition to its body.
-pub const FRAME_BYTES: usize = 64;
+pub const FRAME_OVERHEAD_BYTES: usize = 64;
 
 /// A FIFO queue of frames, limited in bytes.
 pub struct Outbox {
@@ -58,7 +58,7 @@ impl Outbox {
         if length > MAX_BODY_BYTES {
             return Err(SendError::TooLarge);
         }
-        let bytes = length + FRAME_BYTES;
+        let bytes = length + FRAME_OVERHEAD_BYTES;
         if self.bytes > 0 && self.bytes + bytes > self.max_bytes {
             return Err(SendError::Full);
         }
@@ -76,7 +76,7 @@ impl Outbox {
         if let Ok(at) = self.frames.binary_search_by_key(&number, |(number, _)| *number)
             && let Some((_, frame)) = self.frames.remove(at)
         {
-            self.bytes -= frame.body.len() + FRAME_BYTES;
+            self.bytes -= frame.body.len() + FRAME_OVERHEAD_BYTES;
         }
     }
 
@@ -116,22 +116,22 @@ impl Outbox {
         }
         Poll::Ready(Some(Frames {
             greeting: None,
-            frames: self.take(),
+            frames: self.take_batch(),
         }))
     }
 
-    fn take(&mut self) -> Vec<Frame> {
-        let mut taken = Vec::new();
+    fn take_batch(&mut self) -> Vec<Frame> {
+        let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some((_, frame)) = self.frames.front() {
-            let length = frame.body.len() + FRAME_BYTES;
-            if bytes > 0 && bytes + length > TOGETHER_BYTES {
+            let length = frame.body.len() + FRAME_OVERHEAD_BYTES;
+            if bytes > 0 && bytes + length > MAX_BATCH_BYTES {
                 break;
             }
             bytes += length;
-            taken.extend(self.frames.pop_front().map(|(_, frame)| frame));
+            batch.extend(self.frames.pop_front().map(|(_, frame)| frame));
         }
         self.bytes -= bytes;
-        taken
+        batch
     }
 }

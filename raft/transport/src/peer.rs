@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 use crate::calls::Calls;
-use crate::{FIRST_LEVEL, NodeId, Service};
+use crate::{FIRST_FORMAT_VERSION, NodeId, Service};
 
 /// A node that this node sends to.
 pub struct Peer {
@@ -16,14 +16,14 @@ pub struct Peer {
     /// Host and port.
     pub address: String,
     /// The format version in the peer's latest handshake.
-    level: AtomicU32,
-    lanes: [Lane; Service::ALL.len()],
+    format_version: AtomicU32,
+    streams: [StreamSlot; Service::ALL.len()],
     tasks: Mutex<Vec<AbortHandle>>,
 }
 
 /// Holds one service's stream to a peer while it is connected.
 #[derive(Default)]
-pub struct Lane(ArcSwapOption<Calls>);
+pub struct StreamSlot(ArcSwapOption<Calls>);
 
 /// The connection status of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,18 +32,18 @@ pub struct PeerStatus {
     pub address: String,
     /// All services are connected.
     pub is_connected: bool,
-    pub lanes: Vec<LaneStatus>,
+    pub streams: Vec<StreamStatus>,
 }
 
 /// The status of one service's stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LaneStatus {
+pub struct StreamStatus {
     pub service: Service,
     pub is_connected: bool,
     /// Bytes queued for sending.
-    pub waiting_bytes: usize,
+    pub queued_bytes: usize,
     /// Calls that await a response.
-    pub waiting_calls: usize,
+    pub pending_calls: usize,
 }
 
 impl Peer {
@@ -51,23 +51,24 @@ impl Peer {
         Arc::new(Peer {
             id,
             address,
-            level: AtomicU32::new(FIRST_LEVEL),
-            lanes: Default::default(),
+            format_version: AtomicU32::new(FIRST_FORMAT_VERSION),
+            streams: Default::default(),
             tasks: Mutex::default(),
         })
     }
 
-    pub fn lane(&self, service: Service) -> &Lane {
-        &self.lanes[service.place()]
+    pub fn stream(&self, service: Service) -> &StreamSlot {
+        &self.streams[service.index()]
     }
 
-    pub fn level(&self) -> u32 {
-        self.level.load(Ordering::Relaxed)
+    pub fn format_version(&self) -> u32 {
+        self.format_version.load(Ordering::Relaxed)
     }
 
     /// Records the format version from a handshake, where 0 means that none was announced.
-    pub fn set_level(&self, level: u32) {
-        self.level.store(level.max(FIRST_LEVEL), Ordering::Relaxed);
+    pub fn set_format_version(&self, format_version: u32) {
+        self.format_version
+            .store(format_version.max(FIRST_FORMAT_VERSION), Ordering::Relaxed);
     }
 
     pub fn add_task(&self, task: AbortHandle) {
@@ -75,27 +76,27 @@ impl Peer {
     }
 
     /// Closes all connections and stops reconnecting.
-    pub fn let_go(&self) {
+    pub fn disconnect(&self) {
         let tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.iter().for_each(AbortHandle::abort);
-        self.lanes.iter().for_each(Lane::close);
+        self.streams.iter().for_each(StreamSlot::close);
     }
 
     pub fn status(&self) -> PeerStatus {
-        let lanes: Vec<_> = Service::ALL
+        let streams: Vec<_> = Service::ALL
             .iter()
-            .map(|service| self.lane(*service).status(*service))
+            .map(|service| self.stream(*service).status(*service))
             .collect();
         PeerStatus {
             id: self.id,
             address: self.address.clone(),
-            is_connected: lanes.iter().all(|lane| lane.is_connected),
-            lanes,
+            is_connected: streams.iter().all(|stream| stream.is_connected),
+            streams,
         }
     }
 }
 
-impl Lane {
+impl StreamSlot {
     pub fn calls(&self) -> Option<Arc<Calls>> {
         self.0.load_full()
     }
@@ -110,14 +111,14 @@ impl Lane {
         }
     }
 
-    fn status(&self, service: Service) -> LaneStatus {
+    fn status(&self, service: Service) -> StreamStatus {
         let calls = self.calls();
-        let (waiting_bytes, waiting_calls) = calls.as_ref().map_or((0, 0), |calls| calls.load());
-        LaneStatus {
+        let (queued_bytes, pending_calls) = calls.as_ref().map_or((0, 0), |calls| calls.backlog());
+        StreamStatus {
             service,
             is_connected: calls.is_some(),
-            waiting_bytes,
-            waiting_calls,
+            queued_bytes,
+            pending_calls,
         }
     }
 }

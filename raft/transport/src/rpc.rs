@@ -13,8 +13,8 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::inbound::Inbound;
+use crate::liveness::Origin;
 use crate::transport::Shared;
-use crate::watched::Origin;
 
 /// Maximum gRPC message size. It fits the largest body, or a batch of small ones.
 const MAX_MESSAGE_BYTES: usize = 2 * MAX_BODY_BYTES;
@@ -28,8 +28,8 @@ pub fn client(channel: Channel) -> Client {
 /// Builds a request with this node's credentials.
 pub fn request<T>(shared: &Shared, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    if let Some(login) = &shared.options.shown {
-        login.show(&mut request);
+    if let Some(login) = &shared.options.own_login {
+        login.attach(&mut request);
     }
     request
 }
@@ -38,7 +38,7 @@ pub fn request<T>(shared: &Shared, message: T) -> Request<T> {
 pub fn server(inbound: Arc<Inbound>) -> InterceptedService<ClusterServer<Inbound>, impl Interceptor + Clone> {
     let server = ClusterServer::from_arc(Arc::clone(&inbound)).max_decoding_message_size(MAX_MESSAGE_BYTES);
     InterceptedService::new(server, move |request: Request<()>| {
-        let admitted = inbound.let_in(request.metadata(), Origin::of(&request).address);
+        let admitted = inbound.authenticate(request.metadata(), Origin::of_request(&request).address);
         admitted.map(|()| request)
     })
 }
@@ -51,7 +51,7 @@ impl Cluster for Inbound {
         &self,
         request: Request<Streaming<Frames>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let origin = Origin::of(&request);
+        let origin = Origin::of_request(&request);
         self.accept(request.into_inner(), origin).await.map(Response::new)
     }
 

@@ -20,15 +20,15 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use crate::network::Wire;
 
 /// Timeout of an incoming TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum concurrent handshakes. Further connections wait.
 const MAX_HANDSHAKES: usize = 64;
 
 /// A node's TLS configuration. Clones share it, so [renewing](Tls::renew) one updates all.
 #[derive(Clone)]
-pub struct Tls(Arc<ArcSwap<Proof>>);
+pub struct Tls(Arc<ArcSwap<TlsMaterial>>);
 
-struct Proof {
+struct TlsMaterial {
     /// The client certificate and key, for outgoing connections.
     identity: Identity,
     authority: Certificate,
@@ -43,13 +43,13 @@ impl Tls {
     /// # Errors
     /// An argument is unusable, or the key does not match the certificate.
     pub fn new(certificate: &[u8], key: &[u8], authority: &[u8]) -> Result<Tls, TlsError> {
-        let proof = Proof {
+        let material = TlsMaterial {
             identity: Identity::from_pem(certificate, key),
             authority: Certificate::from_pem(authority),
             acceptor: Arc::new(server_config(certificate, key, authority)?).into(),
         };
-        proof.dial(Endpoint::from_static("https://localhost"), "localhost")?;
-        Ok(Tls(Arc::new(ArcSwap::from_pointee(proof))))
+        material.configure_endpoint(Endpoint::from_static("https://localhost"), "localhost")?;
+        Ok(Tls(Arc::new(ArcSwap::from_pointee(material))))
     }
 
     /// Uses the certificates of `other` for new connections. Existing connections are unaffected.
@@ -66,20 +66,28 @@ impl Tls {
         connections
             .map(move |connection| {
                 let acceptor = tls.0.load().acceptor.clone();
-                async move { Ok(shake(acceptor, connection?).await) }
+                async move { Ok(handshake(acceptor, connection?).await) }
             })
             .buffer_unordered(MAX_HANDSHAKES)
-            .filter_map(|shaken| ready(shaken.transpose()))
+            .filter_map(|result| ready(result.transpose()))
     }
 
     /// Configures `endpoint` for TLS, requiring a peer certificate that is valid for `host`.
-    pub(crate) fn dial(&self, endpoint: Endpoint, host: &str) -> Result<Endpoint, tonic::transport::Error> {
-        self.0.load().dial(endpoint, host)
+    pub(crate) fn configure_endpoint(
+        &self,
+        endpoint: Endpoint,
+        host: &str,
+    ) -> Result<Endpoint, tonic::transport::Error> {
+        self.0.load().configure_endpoint(endpoint, host)
     }
 }
 
-impl Proof {
-    fn dial(&self, endpoint: Endpoint, host: &str) -> Result<Endpoint, tonic::transport::Error> {
+impl TlsMaterial {
+    fn configure_endpoint(
+        &self,
+        endpoint: Endpoint,
+        host: &str,
+    ) -> Result<Endpoint, tonic::transport::Error> {
         endpoint.tls_config(
             ClientTlsConfig::new()
                 .identity(self.identity.clone())
@@ -89,8 +97,8 @@ impl Proof {
     }
 }
 
-async fn shake<W: Wire>(acceptor: TlsAcceptor, wire: W) -> Option<TlsStream<W>> {
-    match timeout(HANDSHAKE, acceptor.accept(wire)).await {
+async fn handshake<W: Wire>(acceptor: TlsAcceptor, wire: W) -> Option<TlsStream<W>> {
+    match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(wire)).await {
         Ok(Ok(stream)) => return Some(stream),
         Ok(Err(error)) => tracing::debug!("cluster TLS handshake failed: {error}"),
         Err(_) => tracing::debug!("cluster TLS handshake timed out"),
@@ -106,10 +114,10 @@ fn server_config(certificate: &[u8], key: &[u8], authority: &[u8]) -> Result<Ser
     let chain = CertificateDer::pem_slice_iter(certificate).collect::<Result<Vec<_>, _>>();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(verifier.build().map_err(TlsError::of)?)
+        .with_client_cert_verifier(verifier.build().map_err(TlsError::from_error)?)
         .with_single_cert(
-            chain.map_err(TlsError::of)?,
-            PrivateKeyDer::from_pem_slice(key).map_err(TlsError::of)?,
+            chain.map_err(TlsError::from_error)?,
+            PrivateKeyDer::from_pem_slice(key).map_err(TlsError::from_error)?,
         )?;
     config.alpn_protocols.push(b"h2".to_vec());
     // Disable session resumption: it skips the certificate check, so an expired certificate would go unnoticed.
@@ -131,7 +139,7 @@ impl fmt::Debug for Tls {
 pub struct TlsError(String);
 
 impl TlsError {
-    fn of(error: impl std::error::Error) -> TlsError {
+    fn from_error(error: impl std::error::Error) -> TlsError {
         let source = error.source();
         TlsError(source.map_or_else(|| error.to_string(), ToString::to_string))
     }
@@ -139,12 +147,12 @@ impl TlsError {
 
 impl From<rustls::Error> for TlsError {
     fn from(error: rustls::Error) -> TlsError {
-        TlsError::of(error)
+        TlsError::from_error(error)
     }
 }
 
 impl From<tonic::transport::Error> for TlsError {
     fn from(error: tonic::transport::Error) -> TlsError {
-        TlsError::of(error)
+        TlsError::from_error(error)
     }
 }

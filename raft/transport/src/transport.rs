@@ -23,14 +23,17 @@ use tonic::transport::server::Connected;
 use crate::accept::connections;
 use crate::error::StreamError;
 use crate::inbound::Inbound;
+use crate::liveness::{MonitoredIo, Progress};
+use crate::log_throttle::LogThrottle;
 use crate::login::Login;
 use crate::network::{Network, Wire};
 use crate::peer::{Peer, PeerStatus};
 use crate::rpc;
-use crate::said::Said;
 use crate::tls::Tls;
-use crate::watched::{Progress, Watched};
-use crate::{CallError, FIRST_LEVEL, Handler, Hello, MeetError, NodeId, PROTOCOL, SendError, Service, dial};
+use crate::{
+    CallError, FIRST_FORMAT_VERSION, Handler, Hello, NodeId, PROTOCOL, PeerConnectError, SendError, Service,
+    dial,
+};
 
 /// HTTP/2 flow control window.
 pub const WINDOW_BYTES: u32 = 8 << 20;
@@ -38,10 +41,10 @@ pub const WINDOW_BYTES: u32 = 8 << 20;
 const HTTP2_FRAME_BYTES: u32 = 256 << 10;
 
 /// Time that an incoming stream waits for its handler to be registered. Shorter than the peer's handshake timeout.
-const STARTING: Duration = Duration::from_secs(1);
+const HANDLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum discovered nodes held until [`Transport::take_discovered`] collects them.
-const MAX_MET: usize = 64;
+const MAX_DISCOVERED: usize = 64;
 
 /// Settings of a node's transport.
 #[derive(Clone, Debug)]
@@ -53,7 +56,7 @@ pub struct Options {
     /// This node's name, for logs.
     pub name: String,
     /// The newest format version that this node supports. The transport only announces and compares it.
-    pub level: u32,
+    pub format_version: u32,
     /// Limit per peer and service on queued outgoing bytes, and separately on incoming requests that await a response. A single
     /// larger message is accepted if nothing else is pending.
     pub max_waiting_bytes: usize,
@@ -64,7 +67,7 @@ pub struct Options {
     /// The credentials that peers must present.
     pub login: Option<Login>,
     /// The credentials that this node presents.
-    pub shown: Option<Login>,
+    pub own_login: Option<Login>,
     /// A custom network for reaching peers; `None` uses TCP. With a custom network, pass incoming connections to
     /// [`accept`](Transport::accept).
     pub network: Option<Arc<dyn Network>>,
@@ -76,12 +79,12 @@ impl Default for Options {
             node_id: 1,
             cluster: String::new(),
             name: String::new(),
-            level: FIRST_LEVEL,
+            format_version: FIRST_FORMAT_VERSION,
             max_waiting_bytes: 32 << 20,
             max_connections: 256,
             tls: None,
             login: None,
-            shown: None,
+            own_login: None,
             network: None,
         }
     }
@@ -93,7 +96,7 @@ pub struct Transport {
     runtime: Handle,
     peers: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
     /// Serializes changes to `peers`.
-    changing: Mutex<()>,
+    peers_lock: Mutex<()>,
 }
 
 /// State shared by all streams.
@@ -101,19 +104,19 @@ pub struct Shared {
     pub options: Options,
     handlers: [OnceLock<Arc<dyn Handler>>; Service::ALL.len()],
     /// Notified when a handler is registered.
-    served: Notify,
+    handler_registered: Notify,
     hello: Mutex<Hello>,
-    deaf_to: ArcSwap<BTreeSet<NodeId>>,
+    blocked_peers: ArcSwap<BTreeSet<NodeId>>,
     /// Nodes that were removed from the cluster.
-    gone: ArcSwap<BTreeSet<NodeId>>,
+    removed: ArcSwap<BTreeSet<NodeId>>,
     /// Nodes with an older format version are refused.
-    required_level: AtomicU32,
+    min_format_version: AtomicU32,
     /// Notified when a node opens a stream.
-    pub opened: Notify,
+    pub stream_opened: Notify,
     /// Addresses of the nodes that recently opened streams.
-    met: Mutex<BTreeMap<NodeId, String>>,
+    discovered: Mutex<BTreeMap<NodeId, String>>,
     /// Throttles log messages about failed connections.
-    said: Mutex<Said>,
+    log_throttle: Mutex<LogThrottle>,
 }
 
 impl Shared {
@@ -127,21 +130,21 @@ impl Shared {
             name: self.options.name.clone(),
             service: service as u32,
             address: hello.address,
-            level: self.options.level,
+            level: self.options.format_version,
             to,
             anywhere: hello.anywhere,
         }
     }
 
     /// Records the address of a node that opened a stream, since it may not be a known peer yet.
-    pub fn meet(&self, greeting: &Greeting, from: Option<SocketAddr>) {
+    pub fn record_discovered(&self, greeting: &Greeting, from: Option<SocketAddr>) {
         if let Some(address) = peer_address(greeting, from) {
-            let mut met = self.met.lock();
-            if met.len() < MAX_MET {
-                met.insert(greeting.node_id, address);
+            let mut discovered = self.discovered.lock();
+            if discovered.len() < MAX_DISCOVERED {
+                discovered.insert(greeting.node_id, address);
             }
         }
-        self.opened.notify_one();
+        self.stream_opened.notify_one();
     }
 
     /// Checks that the sender of a handshake is an acceptable peer.
@@ -156,44 +159,44 @@ impl Shared {
             });
         }
         if greeting.node_id == self.options.node_id {
-            return Err(StreamError::Same(greeting.node_id));
+            return Err(StreamError::SameNodeId(greeting.node_id));
         }
         let (theirs, used) = (
-            greeting.level.max(FIRST_LEVEL),
-            self.required_level.load(Ordering::Relaxed),
+            greeting.level.max(FIRST_FORMAT_VERSION),
+            self.min_format_version.load(Ordering::Relaxed),
         );
         if theirs < used {
-            return Err(StreamError::Level { theirs, used });
+            return Err(StreamError::FormatVersion { theirs, used });
         }
         Ok(())
     }
 
     /// Logs a connection problem as a warning at a limited rate, and otherwise at debug level.
-    pub fn complain(&self, line: &str) {
-        let mut said = self.said.lock();
-        match said.is_due(line, Instant::now()) {
+    pub fn warn_throttled(&self, line: &str) {
+        let mut log_throttle = self.log_throttle.lock();
+        match log_throttle.is_due(line, Instant::now()) {
             true => tracing::warn!("{line}"),
             false => tracing::debug!("{line}"),
         }
     }
 
-    pub fn is_not_met(&self, address: &str, why: &MeetError) {
-        self.complain(&format!("cannot connect to cluster peer at {address}: {why}"));
+    pub fn log_connect_error(&self, address: &str, error: &PeerConnectError) {
+        self.warn_throttled(&format!("cannot connect to cluster peer at {address}: {error}"));
     }
 
     pub fn handler(&self, service: Service) -> Option<&Arc<dyn Handler>> {
-        self.handlers[service.place()].get()
+        self.handlers[service.index()].get()
     }
 
     /// Returns a service's handler, waiting briefly because a peer may connect before this node has registered it.
     pub async fn await_handler(&self, service: Service) -> Option<Arc<dyn Handler>> {
-        let until = Instant::now() + STARTING;
+        let until = Instant::now() + HANDLER_TIMEOUT;
         loop {
-            let served = self.served.notified();
+            let handler_registered = self.handler_registered.notified();
             if let Some(handler) = self.handler(service) {
                 return Some(handler.clone());
             }
-            tokio::time::timeout_at(until, served).await.ok()?;
+            tokio::time::timeout_at(until, handler_registered).await.ok()?;
         }
     }
 
@@ -203,15 +206,15 @@ impl Shared {
 
     /// Restricts a removed node to [`Service::Ask`], through which it can learn of its removal.
     pub fn check_service(&self, from: NodeId, service: Service) -> Result<(), StreamError> {
-        match service == Service::Ask || !self.gone.load().contains(&from) {
+        match service == Service::Ask || !self.removed.load().contains(&from) {
             true => Ok(()),
-            false => Err(StreamError::Gone),
+            false => Err(StreamError::Removed),
         }
     }
 
-    pub fn is_deaf_to(&self, peer: NodeId) -> bool {
-        let deaf_to = self.deaf_to.load();
-        !deaf_to.is_empty() && deaf_to.contains(&peer)
+    pub fn is_blocked(&self, peer: NodeId) -> bool {
+        let blocked_peers = self.blocked_peers.load();
+        !blocked_peers.is_empty() && blocked_peers.contains(&peer)
     }
 }
 
@@ -240,18 +243,18 @@ impl Transport {
             shared: Arc::new(Shared {
                 options,
                 handlers: Default::default(),
-                served: Notify::new(),
+                handler_registered: Notify::new(),
                 hello: Mutex::new(hello),
-                deaf_to: ArcSwap::default(),
-                gone: ArcSwap::default(),
-                required_level: AtomicU32::new(FIRST_LEVEL),
-                opened: Notify::new(),
-                met: Mutex::default(),
-                said: Mutex::default(),
+                blocked_peers: ArcSwap::default(),
+                removed: ArcSwap::default(),
+                min_format_version: AtomicU32::new(FIRST_FORMAT_VERSION),
+                stream_opened: Notify::new(),
+                discovered: Mutex::default(),
+                log_throttle: Mutex::default(),
             }),
             runtime: Handle::current(),
             peers: ArcSwap::default(),
-            changing: Mutex::default(),
+            peers_lock: Mutex::default(),
         })
     }
 
@@ -262,20 +265,20 @@ impl Transport {
     /// Registers a service's handler, and notifies it of peers that are already connected. A second handler for the same service
     /// is ignored.
     pub fn serve(&self, service: Service, handler: Arc<dyn Handler>) {
-        if self.shared.handlers[service.place()]
+        if self.shared.handlers[service.index()]
             .set(handler.clone())
             .is_err()
         {
             return tracing::error!(?service, "duplicate service handler: keeping the first");
         }
-        self.shared.served.notify_waiters();
+        self.shared.handler_registered.notify_waiters();
         for peer in self
             .peers
             .load()
             .keys()
             .filter(|peer| self.is_connected(**peer, service))
         {
-            handler.up(*peer);
+            handler.on_connected(*peer);
         }
     }
 
@@ -298,14 +301,14 @@ impl Transport {
         connections: impl Stream<Item = io::Result<W>>,
         stop: watch::Receiver<bool>,
     ) -> io::Result<()> {
-        let connections = connections.map_ok(|wire| Watched::new(wire, Progress::default()));
+        let connections = connections.map_ok(|wire| MonitoredIo::new(wire, Progress::default()));
         match &self.shared.options.tls {
-            Some(tls) => self.converse(tls.accept(connections), stop).await,
-            None => self.converse(connections, stop).await,
+            Some(tls) => self.run_server(tls.accept(connections), stop).await,
+            None => self.run_server(connections, stop).await,
         }
     }
 
-    async fn converse<W: Wire + Connected>(
+    async fn run_server<W: Wire + Connected>(
         &self,
         connections: impl Stream<Item = io::Result<W>>,
         mut stop: watch::Receiver<bool>,
@@ -332,22 +335,27 @@ impl Transport {
     /// Sets the peers and their addresses, ignoring this node. Omitted peers are disconnected. New ones are dialed in the
     /// background, and retried indefinitely with backoff.
     pub fn set_peers(self: &Arc<Self>, peers: BTreeMap<NodeId, String>) {
-        let _changing = self.changing.lock();
-        let before = self.peers.load_full();
-        let own = self.node_id();
-        let kept = |id: &NodeId, address: &String| {
-            let peer = before.get(id)?;
+        let _guard = self.peers_lock.lock();
+        let previous = self.peers.load_full();
+        let own_id = self.node_id();
+        let existing = |id: &NodeId, address: &String| {
+            let peer = previous.get(id)?;
             (peer.address == *address).then(|| peer.clone())
         };
-        let now: BTreeMap<NodeId, Arc<Peer>> = peers
+        let updated: BTreeMap<NodeId, Arc<Peer>> = peers
             .into_iter()
-            .filter(|(id, _)| *id != own)
-            .map(|(id, address)| (id, kept(&id, &address).unwrap_or_else(|| self.dial(id, address))))
+            .filter(|(id, _)| *id != own_id)
+            .map(|(id, address)| {
+                (
+                    id,
+                    existing(&id, &address).unwrap_or_else(|| self.dial(id, address)),
+                )
+            })
             .collect();
-        self.peers.store(Arc::new(now.clone()));
-        for (id, peer) in before.iter() {
-            if !now.get(id).is_some_and(|now| Arc::ptr_eq(now, peer)) {
-                peer.let_go();
+        self.peers.store(Arc::new(updated.clone()));
+        for (id, peer) in previous.iter() {
+            if !updated.get(id).is_some_and(|updated| Arc::ptr_eq(updated, peer)) {
+                peer.disconnect();
             }
         }
     }
@@ -357,20 +365,20 @@ impl Transport {
         for service in Service::ALL {
             let task = self
                 .runtime
-                .spawn(dial::keep(self.shared.clone(), peer.clone(), service));
+                .spawn(dial::maintain_stream(self.shared.clone(), peer.clone(), service));
             peer.add_task(task.abort_handle());
         }
         peer
     }
 
     /// Waits until a node, possibly an unknown one, has opened a stream to this one since the previous call returned.
-    pub async fn opened(&self) {
-        self.shared.opened.notified().await;
+    pub async fn stream_opened(&self) {
+        self.shared.stream_opened.notified().await;
     }
 
     /// Takes the nodes that opened streams to this one since the last call, with their addresses.
-    pub fn take_met(&self) -> BTreeMap<NodeId, String> {
-        std::mem::take(&mut *self.shared.met.lock())
+    pub fn take_discovered(&self) -> BTreeMap<NodeId, String> {
+        std::mem::take(&mut *self.shared.discovered.lock())
     }
 
     pub fn peers(&self) -> Vec<PeerStatus> {
@@ -378,14 +386,14 @@ impl Transport {
     }
 
     /// The newest format version that a node announced. It is 1 if the node has never connected or is too old to announce one.
-    pub fn level(&self, node: NodeId) -> u32 {
+    pub fn format_version(&self, node: NodeId) -> u32 {
         match node == self.node_id() {
-            true => self.shared.options.level,
+            true => self.shared.options.format_version,
             false => self
                 .peers
                 .load()
                 .get(&node)
-                .map_or(FIRST_LEVEL, |peer| peer.level()),
+                .map_or(FIRST_FORMAT_VERSION, |peer| peer.format_version()),
         }
     }
 
@@ -394,7 +402,7 @@ impl Transport {
         let peers = self.peers.load();
         peers
             .get(&to)
-            .is_some_and(|peer| peer.lane(service).calls().is_some())
+            .is_some_and(|peer| peer.stream(service).calls().is_some())
     }
 
     /// Sends a request and returns a future for its response. Requests to one peer and service arrive in call order: the request
@@ -412,19 +420,19 @@ impl Transport {
             .peers
             .load()
             .get(&to)
-            .and_then(|peer| peer.lane(service).calls());
-        let handed_over = calls
+            .and_then(|peer| peer.stream(service).calls());
+        let submitted = calls
             .ok_or(CallError::Unreachable)
             .and_then(|calls| calls.call(body.into()))
-            .map(|waiting| waiting.answer(timeout));
-        async move { handed_over?.await }
+            .map(|pending| pending.wait(timeout));
+        async move { submitted?.await }
     }
 
     /// Sends a one-way message, ordered with calls.
     pub fn send(&self, to: NodeId, service: Service, body: impl Into<Body>) -> Result<(), SendError> {
         let peers = self.peers.load();
         let peer = peers.get(&to).ok_or(SendError::Unreachable)?;
-        let calls = peer.lane(service).calls().ok_or(SendError::Unreachable)?;
+        let calls = peer.stream(service).calls().ok_or(SendError::Unreachable)?;
         calls.send(body.into())
     }
 
@@ -432,18 +440,18 @@ impl Transport {
     ///
     /// # Errors
     /// The address does not respond, or is not a node of this cluster.
-    pub async fn hello(&self, address: &str, patience: Duration) -> Result<Hello, MeetError> {
-        let met = tokio::time::timeout(patience, dial::meet(&self.shared, address)).await;
-        let met = met.unwrap_or(Err(MeetError::Silent));
-        let met = met.and_then(|hello| match hello.cluster == self.shared.options.cluster {
+    pub async fn hello(&self, address: &str, timeout: Duration) -> Result<Hello, PeerConnectError> {
+        let result = tokio::time::timeout(timeout, dial::fetch_hello(&self.shared, address)).await;
+        let result = result.unwrap_or(Err(PeerConnectError::TimedOut));
+        let result = result.and_then(|hello| match hello.cluster == self.shared.options.cluster {
             true => Ok(hello),
-            false => Err(MeetError::Cluster {
+            false => Err(PeerConnectError::Cluster {
                 name: hello.name,
                 theirs: hello.cluster,
                 ours: self.shared.options.cluster.clone(),
             }),
         });
-        met.inspect_err(|why| self.shared.is_not_met(address, why))
+        result.inspect_err(|error| self.shared.log_connect_error(address, error))
     }
 
     /// Sets this node's response to identity requests.
@@ -453,24 +461,26 @@ impl Transport {
 
     /// Sets the nodes that were removed from the cluster. Their streams are refused, except for [`Service::Ask`], through which
     /// they learn of their removal.
-    pub fn set_gone(&self, nodes: BTreeSet<NodeId>) {
-        self.shared.gone.store(Arc::new(nodes));
+    pub fn set_removed(&self, nodes: BTreeSet<NodeId>) {
+        self.shared.removed.store(Arc::new(nodes));
     }
 
     /// Refuses streams of nodes that do not support this format version. The requirement never decreases.
-    pub fn require_level(&self, level: u32) {
-        self.shared.required_level.fetch_max(level, Ordering::Relaxed);
+    pub fn require_format_version(&self, format_version: u32) {
+        self.shared
+            .min_format_version
+            .fetch_max(format_version, Ordering::Relaxed);
     }
 
     /// Drops all traffic from these nodes, to simulate a network partition in tests.
-    pub fn set_deaf_to(&self, peers: BTreeSet<NodeId>) {
-        self.shared.deaf_to.store(Arc::new(peers));
+    pub fn set_blocked_peers(&self, peers: BTreeSet<NodeId>) {
+        self.shared.blocked_peers.store(Arc::new(peers));
     }
 }
 
 impl Drop for Transport {
     fn drop(&mut self) {
-        self.peers.load().values().for_each(|peer| peer.let_go());
+        self.peers.load().values().for_each(|peer| peer.disconnect());
     }
 }
 
@@ -479,7 +489,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_where_it_says_or_where_it_came_from() {
+    fn wildcard_listener_is_reached_at_its_source_address() {
         let table = [
             (("n1:6222", false, "10.0.0.7:40000"), Some("n1:6222")),
             (("n1:6222", true, "10.0.0.7:40000"), Some("10.0.0.7:6222")),

@@ -5,7 +5,6 @@
 use std::fs::File;
 use std::io::Write;
 use std::net::TcpListener;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use mainstem_transport::{Options, Transport};
@@ -13,12 +12,12 @@ use tokio::net::TcpSocket;
 use tokio::sync::{mpsc, watch};
 
 /// Generous timeout for operations that should succeed.
-const LONG: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Forwards log lines to a channel.
-struct Lines(mpsc::Sender<String>);
+struct LogSink(mpsc::Sender<String>);
 
-impl Write for Lines {
+impl Write for LogSink {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         let _ = self.0.try_send(String::from_utf8_lossy(line).into_owned());
         Ok(line.len())
@@ -31,10 +30,10 @@ impl Write for Lines {
 
 /// Retrying a failed `accept` immediately would spin on a core without logging anything.
 #[tokio::test]
-async fn a_connection_that_can_not_be_taken_waits() {
+async fn accept_backs_off_when_file_descriptors_run_out() {
     let (lines, mut logged) = mpsc::channel(1024);
     tracing_subscriber::fmt()
-        .with_writer(Mutex::new(Lines(lines)))
+        .with_writer(std::sync::Mutex::new(LogSink(lines)))
         .init();
     let transport = Transport::new(Options::default());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -43,15 +42,18 @@ async fn a_connection_that_can_not_be_taken_waits() {
     let listens = transport.clone();
     tokio::spawn(async move { listens.listen(listener, stopped).await.unwrap() });
     // Connect once first, so that the listener is running before the descriptors run out.
-    transport.hello(&address.to_string(), LONG).await.unwrap();
+    transport.hello(&address.to_string(), TEST_TIMEOUT).await.unwrap();
     let client = TcpSocket::new_v4().unwrap();
-    let mut hoard = Vec::new();
+    let mut open_files = Vec::new();
     while let Ok(file) = File::open("/dev/null") {
-        hoard.push(file);
+        open_files.push(file);
     }
     let _client = client.connect(address).await.unwrap();
-    let line = tokio::time::timeout(LONG, logged.recv()).await.unwrap().unwrap();
+    let line = tokio::time::timeout(TEST_TIMEOUT, logged.recv())
+        .await
+        .unwrap()
+        .unwrap();
     assert!(line.contains("cannot accept cluster connection"), "{line}");
-    drop(hoard);
-    transport.hello(&address.to_string(), LONG).await.unwrap();
+    drop(open_files);
+    transport.hello(&address.to_string(), TEST_TIMEOUT).await.unwrap();
 }

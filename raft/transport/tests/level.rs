@@ -8,59 +8,59 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstem_transport::{Answer, Handler, NodeId, Options, Service, Transport};
+use mainstem_transport::{Handler, NodeId, Options, Responder, Service, Transport};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 /// Generous timeout for operations that should succeed.
-const LONG: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reports each connected peer to the test.
-struct Reach(mpsc::Sender<NodeId>);
+struct ConnectNotifier(mpsc::Sender<NodeId>);
 
-impl Handler for Reach {
+impl Handler for ConnectNotifier {
     fn message(&self, _from: NodeId, _body: Bytes) {}
-    fn request(&self, _from: NodeId, _body: Bytes, _answer: Answer) {}
-    fn up(&self, peer: NodeId) {
+    fn request(&self, _from: NodeId, _body: Bytes, _responder: Responder) {}
+    fn on_connected(&self, peer: NodeId) {
         let _ = self.0.try_send(peer);
     }
 }
 
-fn node(node_id: NodeId, level: u32) -> (Arc<Transport>, mpsc::Receiver<NodeId>) {
+fn node(node_id: NodeId, format_version: u32) -> (Arc<Transport>, mpsc::Receiver<NodeId>) {
     let transport = Transport::new(Options {
         node_id,
         cluster: "test".into(),
-        level,
+        format_version,
         ..Options::default()
     });
-    let (up, reached) = mpsc::channel(100);
+    let (up, connected) = mpsc::channel(100);
     for service in Service::ALL {
-        transport.serve(service, Arc::new(Reach(up.clone())));
+        transport.serve(service, Arc::new(ConnectNotifier(up.clone())));
     }
-    (transport, reached)
+    (transport, connected)
 }
 
 #[tokio::test]
-async fn a_peer_has_the_level_that_it_greeted_with_last() {
-    let (own, mut reached) = node(1, 7);
-    assert_eq!((own.level(1), own.level(2)), (7, 1));
+async fn peer_format_version_comes_from_its_latest_handshake() {
+    let (own, mut connected) = node(1, 7);
+    assert_eq!((own.format_version(1), own.format_version(2)), (7, 1));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     own.set_peers(BTreeMap::from([(2, address.to_string())]));
     // Version 0 is what a node sends that predates format versions.
     let mut listener = Some(listener);
-    for (said, heard) in [(3, 3), (2, 2), (0, 1)] {
-        let (peer, _) = node(2, said);
+    for (announced, expected) in [(3, 3), (2, 2), (0, 1)] {
+        let (peer, _) = node(2, announced);
         let at = listener.take();
         let at = at.unwrap_or_else(|| TcpListener::bind(address).unwrap());
         let (stop, stopped) = watch::channel(false);
         let listening = tokio::spawn(async move { peer.listen(at, stopped).await });
         for _ in Service::ALL {
-            assert_eq!(timeout(LONG, reached.recv()).await.unwrap(), Some(2));
+            assert_eq!(timeout(TEST_TIMEOUT, connected.recv()).await.unwrap(), Some(2));
         }
-        assert_eq!(own.level(2), heard);
+        assert_eq!(own.format_version(2), expected);
         stop.send(true).unwrap();
         listening.await.unwrap().unwrap();
-        assert_eq!(own.level(2), heard, "also while it is away");
+        assert_eq!(own.format_version(2), expected, "also while it is away");
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_transport::{
-    Answer, CallError, Handler, Hello, MeetError, NodeId, Options, SendError, Service, Transport,
+    CallError, Handler, Hello, NodeId, Options, PeerConnectError, Responder, SendError, Service, Transport,
 };
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -19,12 +19,12 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// Generous timeout for operations that should succeed.
-const LONG: Duration = Duration::from_secs(30);
-const SHORT: Duration = Duration::from_millis(50);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(50);
 
 enum Event {
     Message(NodeId, Bytes),
-    Request(Bytes, Answer),
+    Request(Bytes, Responder),
     Up(NodeId),
     Down,
 }
@@ -36,13 +36,13 @@ impl Handler for Collect {
     fn message(&self, from: NodeId, body: Bytes) {
         self.0.try_send(Event::Message(from, body)).unwrap();
     }
-    fn request(&self, _from: NodeId, body: Bytes, answer: Answer) {
-        self.0.try_send(Event::Request(body, answer)).unwrap();
+    fn request(&self, _from: NodeId, body: Bytes, responder: Responder) {
+        self.0.try_send(Event::Request(body, responder)).unwrap();
     }
-    fn up(&self, peer: NodeId) {
+    fn on_connected(&self, peer: NodeId) {
         let _ = self.0.try_send(Event::Up(peer));
     }
-    fn down(&self, _peer: NodeId) {
+    fn on_disconnected(&self, _peer: NodeId) {
         let _ = self.0.try_send(Event::Down);
     }
 }
@@ -52,8 +52,8 @@ struct Echo;
 
 impl Handler for Echo {
     fn message(&self, _from: NodeId, _body: Bytes) {}
-    fn request(&self, _from: NodeId, body: Bytes, answer: Answer) {
-        answer.send(body);
+    fn request(&self, _from: NodeId, body: Bytes, responder: Responder) {
+        responder.send(body);
     }
 }
 
@@ -105,7 +105,7 @@ fn collecting(node_id: NodeId) -> (Node, mpsc::Receiver<Event>) {
 }
 
 impl Node {
-    async fn end(self) -> SocketAddr {
+    async fn shut_down(self) -> SocketAddr {
         self.stop.send(true).unwrap();
         self.transport.set_peers(BTreeMap::new());
         self.listening.await.unwrap();
@@ -118,7 +118,7 @@ impl Node {
     }
 }
 
-async fn up(events: &mut mpsc::Receiver<Event>, peer: NodeId) {
+async fn wait_up(events: &mut mpsc::Receiver<Event>, peer: NodeId) {
     loop {
         if let Event::Up(id) = events.recv().await.unwrap()
             && id == peer
@@ -128,7 +128,7 @@ async fn up(events: &mut mpsc::Receiver<Event>, peer: NodeId) {
     }
 }
 
-async fn down(events: &mut mpsc::Receiver<Event>) {
+async fn wait_down(events: &mut mpsc::Receiver<Event>) {
     while !matches!(events.recv().await.unwrap(), Event::Down) {}
 }
 
@@ -141,13 +141,13 @@ async fn messages_and_requests_arrive_in_the_order_of_the_calls() {
     let (a, mut at_a) = collecting(1);
     let (b, mut at_b) = collecting(2);
     a.dial(&[(2, b.address)]);
-    up(&mut at_a, 2).await;
+    wait_up(&mut at_a, 2).await;
     for n in 0..2000 {
         if n % 3 == 0 {
             a.transport.send(2, Service::Append, number(n)).unwrap();
         } else {
             // The request is sent even though the future is never polled.
-            drop(a.transport.call(2, Service::Append, number(n), LONG));
+            drop(a.transport.call(2, Service::Append, number(n), TEST_TIMEOUT));
         }
     }
     for n in 0..2000 {
@@ -164,17 +164,20 @@ async fn messages_and_requests_arrive_in_the_order_of_the_calls() {
 }
 
 #[tokio::test]
-async fn who_looks_for_another_node_at_an_address_does_no_harm() {
+async fn dialing_a_stale_node_id_does_not_disturb_the_real_peer() {
     let (a, mut at_a) = collecting(1);
     let (b, _at_b) = collecting(2);
     a.dial(&[(2, b.address)]);
-    up(&mut at_a, 2).await;
+    wait_up(&mut at_a, 2).await;
     // Also dial the same address under a stale node ID.
     a.dial(&[(2, b.address), (3, b.address)]);
     for _ in 0..10 {
-        b.transport.opened().await;
+        b.transport.stream_opened().await;
     }
-    a.transport.call(2, Service::Ask, number(1), LONG).await.unwrap();
+    a.transport
+        .call(2, Service::Ask, number(1), TEST_TIMEOUT)
+        .await
+        .unwrap();
     while let Ok(event) = at_a.try_recv() {
         assert!(
             !matches!(event, Event::Down),
@@ -186,62 +189,65 @@ async fn who_looks_for_another_node_at_an_address_does_no_harm() {
 
 /// Lingering health checks and port scanners would otherwise exhaust the file descriptors.
 #[tokio::test]
-async fn who_connects_and_is_no_node_does_not_stay() {
+async fn connections_without_a_preface_are_closed() {
     let few = Options {
         max_connections: 2,
         ..options(1)
     };
     let a = node_with(few, Arc::new(Echo), TcpListener::bind("127.0.0.1:0").unwrap());
     let mut silent = TcpStream::connect(a.address).await.unwrap();
-    let mut halting = TcpStream::connect(a.address).await.unwrap();
-    halting.write_all(b"PRI * HTTP").await.unwrap();
+    let mut partial = TcpStream::connect(a.address).await.unwrap();
+    partial.write_all(b"PRI * HTTP").await.unwrap();
     let mut surplus = TcpStream::connect(a.address).await.unwrap();
     // The connection over the limit is closed immediately. The other two wait for their timeout.
     assert_eq!(surplus.read(&mut [0]).await.unwrap(), 0);
-    for stranger in [&mut silent, &mut halting] {
+    for stranger in [&mut silent, &mut partial] {
         // The server may send its HTTP/2 settings before closing.
-        let ended = timeout(LONG, stranger.read_to_end(&mut Vec::new())).await;
+        let ended = timeout(TEST_TIMEOUT, stranger.read_to_end(&mut Vec::new())).await;
         ended.expect("it is closed").ok();
     }
     let b = node(2, Arc::new(Echo));
-    b.transport.hello(&a.address.to_string(), LONG).await.unwrap();
+    b.transport
+        .hello(&a.address.to_string(), TEST_TIMEOUT)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
-async fn answers_may_come_in_any_order() {
+async fn responses_may_arrive_in_any_order() {
     let (a, mut at_a) = collecting(1);
     let (b, mut at_b) = collecting(2);
     a.dial(&[(2, b.address)]);
-    up(&mut at_a, 2).await;
+    wait_up(&mut at_a, 2).await;
     let calls: Vec<_> = (0..100)
-        .map(|n| a.transport.call(2, Service::Append, number(n), LONG))
+        .map(|n| a.transport.call(2, Service::Append, number(n), TEST_TIMEOUT))
         .collect();
     let mut requests = Vec::new();
     while requests.len() < 100 {
-        if let Event::Request(body, answer) = at_b.recv().await.unwrap() {
-            requests.push((body, answer));
+        if let Event::Request(body, reply) = at_b.recv().await.unwrap() {
+            requests.push((body, reply));
         }
     }
-    for (body, answer) in requests.into_iter().rev() {
-        answer.send(vec![body, Bytes::from_static(b"!")]);
+    for (body, reply) in requests.into_iter().rev() {
+        reply.send(vec![body, Bytes::from_static(b"!")]);
     }
     for (n, call) in (0..).zip(calls) {
-        let answer = call.await.unwrap();
-        assert_eq!(answer, [&number(n)[..], b"!"].concat());
+        let reply = call.await.unwrap();
+        assert_eq!(reply, [&number(n)[..], b"!"].concat());
     }
 }
 
 #[tokio::test]
-async fn a_request_that_is_dropped_is_said_to_be_lost() {
+async fn dropped_responder_fails_the_call_as_lost() {
     let (a, mut at_a) = collecting(1);
     let (b, mut at_b) = collecting(2);
     a.dial(&[(2, b.address)]);
-    up(&mut at_a, 2).await;
-    let call = a.transport.call(2, Service::Append, number(1), LONG);
-    let Event::Request(_, answer) = at_b.recv().await.unwrap() else {
+    wait_up(&mut at_a, 2).await;
+    let call = a.transport.call(2, Service::Append, number(1), TEST_TIMEOUT);
+    let Event::Request(_, responder) = at_b.recv().await.unwrap() else {
         panic!("a request");
     };
-    drop(answer);
+    drop(responder);
     assert_eq!(call.await, Err(CallError::Lost));
 }
 
@@ -250,19 +256,25 @@ async fn large_bodies_and_small_ones_pass() {
     let (a, mut at_a) = collecting(1);
     let b = node(2, Arc::new(Echo));
     a.dial(&[(2, b.address)]);
-    up(&mut at_a, 2).await;
+    wait_up(&mut at_a, 2).await;
     for length in [0, 1, 300_000, 40 << 20] {
         let body = Bytes::from(vec![7; length]);
-        let answer = a.transport.call(2, Service::Append, body.clone(), LONG).await;
-        assert_eq!(answer.unwrap(), body);
+        let response = a
+            .transport
+            .call(2, Service::Append, body.clone(), TEST_TIMEOUT)
+            .await;
+        assert_eq!(response.unwrap(), body);
     }
 }
 
 #[tokio::test]
 async fn an_unknown_peer_is_unreachable_at_once() {
     let (a, _at_a) = collecting(1);
-    let answer = a.transport.call(9, Service::Append, number(1), LONG).await;
-    assert_eq!(answer, Err(CallError::Unreachable));
+    let response = a
+        .transport
+        .call(9, Service::Append, number(1), TEST_TIMEOUT)
+        .await;
+    assert_eq!(response, Err(CallError::Unreachable));
     assert_eq!(
         a.transport.send(9, Service::Append, number(1)),
         Err(SendError::Unreachable)
@@ -270,23 +282,29 @@ async fn an_unknown_peer_is_unreachable_at_once() {
 }
 
 #[tokio::test]
-async fn a_peer_that_starts_again_is_found_again() {
+async fn restarted_peer_is_reconnected() {
     let (a, mut at_a) = collecting(1);
     let (b, mut at_b) = collecting(2);
     a.dial(&[(2, b.address)]);
-    up(&mut at_a, 2).await;
-    let call = a.transport.call(2, Service::Append, number(1), LONG);
+    wait_up(&mut at_a, 2).await;
+    let call = a.transport.call(2, Service::Append, number(1), TEST_TIMEOUT);
     assert!(matches!(at_b.recv().await.unwrap(), Event::Request(..)));
-    let address = b.end().await;
+    let address = b.shut_down().await;
     assert_eq!(call.await, Err(CallError::Lost));
-    down(&mut at_a).await;
-    let refused = a.transport.call(2, Service::Append, number(2), LONG).await;
+    wait_down(&mut at_a).await;
+    let refused = a
+        .transport
+        .call(2, Service::Append, number(2), TEST_TIMEOUT)
+        .await;
     assert_eq!(refused, Err(CallError::Unreachable));
 
     let _b = node_with(options(2), Arc::new(Echo), TcpListener::bind(address).unwrap());
-    up(&mut at_a, 2).await;
-    let answer = a.transport.call(2, Service::Append, number(3), LONG).await;
-    assert_eq!(answer.unwrap(), number(3));
+    wait_up(&mut at_a, 2).await;
+    let response = a
+        .transport
+        .call(2, Service::Append, number(3), TEST_TIMEOUT)
+        .await;
+    assert_eq!(response.unwrap(), number(3));
 }
 
 /// Blocks the thread that reads the stream, and so its whole runtime, until released.
@@ -296,8 +314,8 @@ impl Handler for Hang {
     fn message(&self, _from: NodeId, _body: Bytes) {
         let _ = self.0.lock().recv();
     }
-    fn request(&self, _from: NodeId, body: Bytes, answer: Answer) {
-        answer.send(body);
+    fn request(&self, _from: NodeId, body: Bytes, responder: Responder) {
+        responder.send(body);
     }
 }
 
@@ -324,7 +342,7 @@ fn hanging() -> (
 }
 
 #[tokio::test]
-async fn a_peer_that_hangs_costs_its_calls_their_time_and_nobody_else_anything() {
+async fn hung_peer_times_out_without_blocking_other_peers() {
     let (address, _go, _thread) = hanging();
     let (events, mut at_a) = mpsc::channel(100_000);
     let bounded = Options {
@@ -335,51 +353,57 @@ async fn a_peer_that_hangs_costs_its_calls_their_time_and_nobody_else_anything()
     let a = node_with(bounded, Arc::new(Collect(events)), listener);
     let c = node(3, Arc::new(Echo));
     a.dial(&[(2, address), (3, c.address)]);
-    let (mut hung, mut well) = (false, false);
-    while !(hung && well) {
+    let (mut hung, mut healthy) = (false, false);
+    while !(hung && healthy) {
         if let Event::Up(id) = at_a.recv().await.unwrap() {
             hung |= id == 2;
-            well |= id == 3;
+            healthy |= id == 3;
         }
     }
     a.transport.send(2, Service::Append, number(0)).unwrap();
-    let late = a.transport.call(2, Service::Append, number(1), SHORT).await;
+    let late = a
+        .transport
+        .call(2, Service::Append, number(1), SHORT_TIMEOUT)
+        .await;
     assert_eq!(late, Err(CallError::TimedOut));
 
     // Socket buffers and HTTP/2 windows fill up, and then the bounded send queue does.
-    let piece = Bytes::from(vec![0; 100 << 10]);
+    let chunk = Bytes::from(vec![0; 100 << 10]);
     let full = async {
         loop {
-            match a.transport.send(2, Service::Append, piece.clone()) {
+            match a.transport.send(2, Service::Append, chunk.clone()) {
                 Ok(()) => tokio::task::yield_now().await,
                 Err(error) => return error,
             }
         }
     };
     assert_eq!(full.await, SendError::Full);
-    let waits = a.transport.peers().remove(0).lanes[0].waiting_bytes;
-    assert!(waits <= 1 << 20, "{waits}");
+    let queued = a.transport.peers().remove(0).streams[0].queued_bytes;
+    assert!(queued <= 1 << 20, "{queued}");
 
-    let answer = a.transport.call(3, Service::Append, number(3), LONG).await;
-    assert_eq!(answer.unwrap(), number(3));
+    let response = a
+        .transport
+        .call(3, Service::Append, number(3), TEST_TIMEOUT)
+        .await;
+    assert_eq!(response.unwrap(), number(3));
     // The idle timeout closes the hung connection.
-    down(&mut at_a).await;
+    wait_down(&mut at_a).await;
 }
 
 #[tokio::test]
-async fn calls_that_timed_out_do_not_fill_the_bound() {
+async fn timed_out_calls_do_not_fill_the_queue() {
     let (a, mut at_a) = collecting(1);
     let (b, _at_b) = collecting(2);
     a.dial(&[(2, b.address)]);
-    up(&mut at_a, 2).await;
-    b.transport.set_deaf_to(BTreeSet::from([1]));
+    wait_up(&mut at_a, 2).await;
+    b.transport.set_blocked_peers(BTreeSet::from([1]));
     for _ in 0..100 {
         let body = Bytes::from(vec![0; 1 << 20]);
-        let answer = a
+        let response = a
             .transport
             .call(2, Service::Append, body, Duration::from_millis(2))
             .await;
-        assert_eq!(answer, Err(CallError::TimedOut));
+        assert_eq!(response, Err(CallError::TimedOut));
     }
 }
 
@@ -400,48 +424,57 @@ async fn a_node_of_another_cluster_or_with_the_same_id_is_refused() {
     // The address given for node 5 belongs to node 2.
     a.dial(&[(2, b.address), (4, c.address), (3, same.address), (5, b.address)]);
     c.dial(&[(2, b.address)]);
-    up(&mut at_a, 2).await;
+    wait_up(&mut at_a, 2).await;
     for id in [3, 4, 5] {
-        let refused = a.transport.call(id, Service::Append, number(1), LONG).await;
+        let refused = a
+            .transport
+            .call(id, Service::Append, number(1), TEST_TIMEOUT)
+            .await;
         assert_eq!(refused, Err(CallError::Unreachable));
     }
-    let refused = c.transport.call(2, Service::Append, number(1), LONG).await;
+    let refused = c
+        .transport
+        .call(2, Service::Append, number(1), TEST_TIMEOUT)
+        .await;
     assert_eq!(refused, Err(CallError::Unreachable));
 }
 
 #[tokio::test]
-async fn peers_that_are_not_named_any_more_are_let_go() {
+async fn removed_peers_are_disconnected() {
     let (a, mut at_a) = collecting(1);
     let b = node(2, Arc::new(Echo));
     a.dial(&[(2, b.address)]);
-    up(&mut at_a, 2).await;
+    wait_up(&mut at_a, 2).await;
     assert_eq!(a.transport.peers().len(), 1);
     a.dial(&[]);
-    down(&mut at_a).await;
+    wait_down(&mut at_a).await;
     assert!(a.transport.peers().is_empty());
-    let answer = a.transport.call(2, Service::Append, number(1), LONG).await;
-    assert_eq!(answer, Err(CallError::Unreachable));
+    let response = a
+        .transport
+        .call(2, Service::Append, number(1), TEST_TIMEOUT)
+        .await;
+    assert_eq!(response, Err(CallError::Unreachable));
     a.dial(&[(2, b.address)]);
-    up(&mut at_a, 2).await;
+    wait_up(&mut at_a, 2).await;
     assert!(
         a.transport
-            .call(2, Service::Append, number(1), LONG)
+            .call(2, Service::Append, number(1), TEST_TIMEOUT)
             .await
             .is_ok()
     );
 }
 
 #[tokio::test]
-async fn whoever_asks_learns_who_listens() {
+async fn hello_returns_the_listeners_identity() {
     let (a, _at_a) = collecting(1);
     let b = node(2, Arc::new(Echo));
     let address = b.address.to_string();
-    let hello = a.transport.hello(&address, LONG).await.unwrap();
+    let hello = a.transport.hello(&address, TEST_TIMEOUT).await.unwrap();
     assert_eq!(
         (hello.node_id, hello.cluster.as_str(), hello.initialised),
         (2, "test", false)
     );
-    let said = Hello {
+    let announced = Hello {
         cluster: "test".into(),
         node_id: 2,
         name: "n2".into(),
@@ -450,10 +483,13 @@ async fn whoever_asks_learns_who_listens() {
         anywhere: true,
         extra: Bytes::from_static(b"more"),
     };
-    b.transport.set_hello(said.clone());
-    assert_eq!(a.transport.hello(&address, LONG).await.unwrap(), said);
+    b.transport.set_hello(announced.clone());
+    assert_eq!(
+        a.transport.hello(&address, TEST_TIMEOUT).await.unwrap(),
+        announced
+    );
     // A port that was just released has no listener.
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let nobody = a.transport.hello(&free.to_string(), LONG).await;
-    assert_eq!(nobody, Err(MeetError::Refused));
+    let refused = a.transport.hello(&free.to_string(), TEST_TIMEOUT).await;
+    assert_eq!(refused, Err(PeerConnectError::Refused));
 }

@@ -8,12 +8,12 @@ use rocksdb::WriteBatch;
 
 use super::db;
 use super::meta;
-use super::op::Moved;
+use super::op::Relocation;
 use super::shared::Shared;
-use crate::directory::{COLD, Run, Runs};
 use crate::frame;
 use crate::group::Group;
 use crate::log::{GroupId, Note, StorageError};
+use crate::segment_index::{COLD, Run, Runs};
 
 /// Removes the entries from `from` on: by deleting frames in the active segment, and by rewriting the index rows of closed ones.
 /// Returns the remaining runs, to be applied once the batch is durable.
@@ -30,14 +30,14 @@ pub fn truncate(
         .filter(|run| run.last >= from)
         .map(|run| run.segment)
         .collect();
-    let cut = runs.find(from).filter(|run| run.first < from);
-    runs.cut(from..u64::MAX - 1);
+    let split_run = runs.find(from).filter(|run| run.first < from);
+    runs.remove_range(from..u64::MAX - 1);
     let meta = shared.db.family(db::META)?;
     for segment in changed.into_iter().filter(|segment| *segment != active) {
-        let row = meta::encode_runs(&runs.of_segment(segment));
-        batch.put_cf(meta, meta::directory_key(segment, group.id), row);
+        let row = meta::encode_runs(&runs.in_segment(segment));
+        batch.put_cf(meta, meta::segment_index_key(segment, group.id), row);
     }
-    if cut.is_some_and(|run| run.segment == active) {
+    if split_run.is_some_and(|run| run.segment == active) {
         shorten_frame(shared, active, group.id, from, batch)?;
     }
     remove_frames(shared, active, group.id, from, batch)?;
@@ -56,7 +56,7 @@ pub fn reset(
     let meta = shared.db.family(db::META)?;
     let segments: BTreeSet<u64> = group.lock().runs.iter().map(|run| run.segment).collect();
     for segment in segments {
-        batch.delete_cf(meta, meta::directory_key(segment, group.id));
+        batch.delete_cf(meta, meta::segment_index_key(segment, group.id));
     }
     batch.put_cf(meta, meta::first_key(group.id), next.to_le_bytes());
     batch.put_cf(meta, meta::note_key(group.id, Note::Purged), note);
@@ -107,7 +107,7 @@ fn shorten_frame(
         return Ok(());
     }
     let old = frame::Frame::decode(id, first, Bytes::copy_from_slice(value))
-        .map_err(|what| super::recover::damaged(db, what.into()))?;
+        .map_err(|detail| super::recover::damaged(db, detail.into()))?;
     if old.next() > from {
         let entries: Vec<Option<Bytes>> = (first..from).map(|index| old.get(index)).collect();
         let mut value = Vec::new();
@@ -121,13 +121,13 @@ fn shorten_frame(
 /// durable.
 pub fn relocate(
     shared: &Shared,
-    moved: &[Moved],
+    moved: &[Relocation],
     batch: &mut WriteBatch,
 ) -> Result<Vec<(Arc<Group>, Runs)>, StorageError> {
     let meta = shared.db.family(db::META)?;
     let mut changed: BTreeMap<GroupId, (Arc<Group>, Runs)> = BTreeMap::new();
     let mut touched = BTreeSet::new();
-    for Moved { group, pin, from, to } in moved {
+    for Relocation { group, pin, from, to } in moved {
         // Discard decisions that predate a pin, even a dropped one: while it was held, the reported liveness may have been
         // incomplete.
         if group.pins.newest() > *pin {
@@ -137,13 +137,16 @@ pub fn relocate(
             .entry(group.id)
             .or_insert_with(|| (group.clone(), group.lock().runs.clone()));
         // Do not resurrect entries that were truncated in the meantime.
-        let Some(now) = runs.find(from.first).filter(|now| now.segment == from.segment) else {
+        let Some(current) = runs
+            .find(from.first)
+            .filter(|current| current.segment == from.segment)
+        else {
             continue;
         };
-        runs.remove(now.first);
-        if let Some(to) = to.filter(|to| to.first <= now.last) {
+        runs.remove(current.first);
+        if let Some(to) = to.filter(|to| to.first <= current.last) {
             runs.insert(Run {
-                last: to.last.min(now.last),
+                last: to.last.min(current.last),
                 ..to
             });
         }
@@ -161,8 +164,8 @@ pub fn relocate(
         if segment & COLD != 0 {
             runs.merge(segment, group.lock().first);
         }
-        let key = meta::directory_key(segment, id);
-        let runs = runs.of_segment(segment);
+        let key = meta::segment_index_key(segment, id);
+        let runs = runs.in_segment(segment);
         if runs.is_empty() {
             batch.delete_cf(meta, key);
         } else {

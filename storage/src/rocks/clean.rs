@@ -12,36 +12,36 @@ use std::sync::mpsc;
 use super::copy::Copier;
 use super::log::RocksLog;
 use super::memory::MemoryCleaner;
-use super::op::{Moved, Op};
-use super::pace::Pace;
-use super::shrink::Held;
-use crate::directory::{COLD, Run};
+use super::op::{Op, Relocation};
+use super::pace::FlushPace;
+use super::shrink::FileShrinker;
 use crate::group::Group;
-use crate::log::{Cleaned, Kept, StorageError};
+use crate::log::{CleanStats, Durability, StorageError};
+use crate::segment_index::{COLD, Run};
 
 /// Fraction of dead bytes at which a segment is copied when the disk is full.
-const FULL_GARBAGE: f64 = 0.1;
+const FULL_DISK_GARBAGE_RATIO: f64 = 0.1;
 
 /// Consecutive passes that may fail for lack of space before the store must be reopened. RocksDB takes a while to notice freed
 /// space.
-const MAX_REFUSED: u32 = 15;
+const MAX_FAILED_PASSES: u32 = 15;
 
 /// State kept between cleaning passes.
 pub struct Cleaner {
     next_cold: u64,
     memory: MemoryCleaner,
     /// The current flush pacing of the cold database.
-    pace: Pace,
+    pace: FlushPace,
     /// Consecutive passes that failed for lack of space or file descriptors.
-    refused: u32,
+    failed_passes: u32,
     /// Files to be truncated incrementally once RocksDB has deleted them.
-    held: Held,
+    shrinker: FileShrinker,
     /// The estimated live bytes of each cold segment when it was written. Until that falls, another copy would free nothing.
-    copied: BTreeMap<u64, u64>,
+    live_when_copied: BTreeMap<u64, u64>,
 }
 
 /// A group's run in a segment, with its estimated live bytes.
-pub struct Piece {
+pub struct RunUsage {
     pub group: Arc<Group>,
     pub run: Run,
     pub live: u64,
@@ -56,10 +56,10 @@ impl Cleaner {
         Cleaner {
             next_cold,
             memory: MemoryCleaner::default(),
-            pace: Pace::default(),
-            refused: 0,
-            held: Held::default(),
-            copied: BTreeMap::new(),
+            pace: FlushPace::default(),
+            failed_passes: 0,
+            shrinker: FileShrinker::default(),
+            live_when_copied: BTreeMap::new(),
         }
     }
 
@@ -67,58 +67,59 @@ impl Cleaner {
         &mut self,
         log: &RocksLog,
         checkpoint: &mut dyn FnMut() -> Result<(), StorageError>,
-    ) -> Result<Cleaned, StorageError> {
-        let cleaned = self.free(log, checkpoint);
-        match &cleaned {
-            Err(error @ (StorageError::Full { .. } | StorageError::NoFiles(_))) => {
-                self.refused += 1;
+    ) -> Result<CleanStats, StorageError> {
+        let stats = self.run_pass(log, checkpoint);
+        match &stats {
+            Err(error @ (StorageError::Full { .. } | StorageError::TooManyOpenFiles(_))) => {
+                self.failed_passes += 1;
                 let space = &log.shared().space;
-                if self.refused > MAX_REFUSED && space.has_room_to_open() {
-                    space.hold(&error.to_string());
+                if self.failed_passes > MAX_FAILED_PASSES && space.has_space_to_open() {
+                    space.request_reopen(&error.to_string());
                 }
             }
-            _ => self.refused = 0,
+            _ => self.failed_passes = 0,
         }
-        cleaned
+        stats
     }
 
-    fn free(
+    fn run_pass(
         &mut self,
         log: &RocksLog,
         checkpoint: &mut dyn FnMut() -> Result<(), StorageError>,
-    ) -> Result<Cleaned, StorageError> {
+    ) -> Result<CleanStats, StorageError> {
         let shared = log.shared();
-        let mut cleaned = Cleaned::default();
+        let mut stats = CleanStats::default();
         if let Some(reason) = shared.read_only() {
             return Err(StorageError::ReadOnly(reason.to_string()));
         }
         for group in shared.groups.load_full().values() {
-            if group.kept() == Kept::Memory {
-                cleaned.bytes_freed += self.memory.clean(group);
+            if group.durability() == Durability::Memory {
+                stats.bytes_freed += self.memory.clean(group);
             }
         }
-        let found = self.find(log);
+        let selected = self.select_segments(log);
         // A full disk needs the space now, so skip incremental truncation.
         let is_full = shared.space.is_full().is_some();
         if is_full {
-            self.held = Held::default();
+            self.shrinker = FileShrinker::default();
         }
-        if !found.is_empty() {
-            let freed = found.keys().copied().collect();
-            let estimates: Vec<u64> = found.values().flatten().map(|piece| piece.live).collect();
-            self.copied.retain(|segment, _| !found.contains_key(segment));
+        if !selected.is_empty() {
+            let freed = selected.keys().copied().collect();
+            let estimates: Vec<u64> = selected.values().flatten().map(|usage| usage.live).collect();
+            self.live_when_copied
+                .retain(|segment, _| !selected.contains_key(segment));
             let pace = shared.pace.load();
             if std::mem::replace(&mut self.pace, pace) != pace {
                 shared.db.set_pace(true, pace);
             }
             let mut copier = Copier::new(shared, self.next_cold);
-            let moved = copy(&mut copier, found, &mut cleaned);
+            let moved = copy(&mut copier, selected, &mut stats);
             // Advance even after a failure, so that a partly written cold segment is never reused.
-            self.next_cold = copier.next();
+            self.next_cold = copier.next_unused();
             let moved = moved?;
             for (moved, live) in moved.iter().zip(estimates) {
                 if let Some(to) = moved.to {
-                    *self.copied.entry(to.segment).or_default() += live;
+                    *self.live_when_copied.entry(to.segment).or_default() += live;
                 }
             }
             checkpoint()?;
@@ -126,43 +127,52 @@ impl Cleaner {
             shared
                 .metrics
                 .segments_freed
-                .fetch_add(cleaned.segments_freed, Ordering::Relaxed);
+                .fetch_add(stats.segments_freed, Ordering::Relaxed);
             shared
                 .metrics
                 .cold_bytes
-                .fetch_add(cleaned.bytes_copied, Ordering::Relaxed);
+                .fetch_add(stats.bytes_copied, Ordering::Relaxed);
             if !is_full {
-                self.held.open(shared.db.frames(false)?.paths(&freed)?);
-                self.held.open(shared.db.frames(true)?.paths(&freed)?);
+                self.shrinker.open(shared.db.frames(false)?.paths(&freed)?);
+                self.shrinker.open(shared.db.frames(true)?.paths(&freed)?);
             }
         }
         self.delete_files(log)?;
-        self.held.shrink();
-        Ok(cleaned)
+        self.shrinker.shrink();
+        Ok(stats)
     }
 
     /// Selects the closed segments that are dead or worth copying, within one pass's copy budget.
-    fn find(&self, log: &RocksLog) -> BTreeMap<u64, Vec<Piece>> {
+    fn select_segments(&self, log: &RocksLog) -> BTreeMap<u64, Vec<RunUsage>> {
         let shared = log.shared();
         let options = &shared.options;
         let is_full = shared.space.is_full().is_some();
         // On a full disk every freed byte counts, but there is little space for copies.
-        let garbage = if is_full { FULL_GARBAGE } else { options.garbage };
+        let garbage_ratio = if is_full {
+            FULL_DISK_GARBAGE_RATIO
+        } else {
+            options.garbage_ratio
+        };
         let mut budget = match is_full {
-            true => options.clean_bytes.min(options.segment_bytes),
-            false => options.clean_bytes,
+            true => options.max_copy_bytes.min(options.segment_bytes),
+            false => options.max_copy_bytes,
         };
         // Live bytes are an estimate, so there must be space to copy a segment whole.
         let mut space = shared.space.free_bytes() / 2;
-        let mut found = BTreeMap::new();
-        let closed = census(log);
-        shared.closed.store(closed.len() as u64, Ordering::Relaxed);
-        for (segment, pieces) in closed {
-            let bytes: u64 = pieces.iter().map(|piece| piece.run.bytes).sum();
-            let live: u64 = pieces.iter().map(|piece| piece.live).sum();
+        let mut selected = BTreeMap::new();
+        let closed = segment_usage(log);
+        shared
+            .closed_segments
+            .store(closed.len() as u64, Ordering::Relaxed);
+        for (segment, usages) in closed {
+            let bytes: u64 = usages.iter().map(|usage| usage.run.bytes).sum();
+            let live: u64 = usages.iter().map(|usage| usage.live).sum();
             let dead = bytes.saturating_sub(live);
-            let is_worth_it = dead as f64 >= bytes as f64 * garbage && dead > 0;
-            let is_unchanged = self.copied.get(&segment).is_some_and(|then| live >= *then);
+            let is_worth_it = dead as f64 >= bytes as f64 * garbage_ratio && dead > 0;
+            let is_unchanged = self
+                .live_when_copied
+                .get(&segment)
+                .is_some_and(|live_then| live >= *live_then);
             if live > 0 {
                 if !is_worth_it || is_unchanged || live > budget || bytes > space {
                     continue;
@@ -170,28 +180,28 @@ impl Cleaner {
                 space -= bytes;
             }
             budget -= live.min(budget);
-            found.insert(segment, pieces);
+            selected.insert(segment, usages);
         }
         // Copying may fail on a full disk, so free the entirely dead segments first.
-        if is_full && found.values().any(|pieces| is_dead(pieces)) {
-            found.retain(|_, pieces| is_dead(pieces));
+        if is_full && selected.values().any(|usages| is_dead(usages)) {
+            selected.retain(|_, usages| is_dead(usages));
         }
-        found
+        selected
     }
 
     /// Deletes the files of segments that no run refers to. Files still in level 0 are left for a later pass.
     fn delete_files(&self, log: &RocksLog) -> Result<(), StorageError> {
         let shared = log.shared();
         let active = shared.active.load(Ordering::Acquire);
-        let mut named = BTreeSet::new();
+        let mut referenced = BTreeSet::new();
         for group in shared.groups.load_full().values() {
-            named.extend(group.lock().runs.iter().map(|run| run.segment));
+            referenced.extend(group.lock().runs.iter().map(|run| run.segment));
         }
         for (is_cold, segments) in [(false, 0..active), (true, COLD..self.next_cold)] {
             let frames = shared.db.frames(is_cold)?;
-            let named = named.range(segments.clone()).copied();
+            let referenced = referenced.range(segments.clone()).copied();
             let mut from = segments.start;
-            for to in named.chain([segments.end]) {
+            for to in referenced.chain([segments.end]) {
                 if to > from {
                     frames.delete_files(from..to)?;
                 }
@@ -203,7 +213,7 @@ impl Cleaner {
 }
 
 /// Returns the number and total size of the closed segments, without consulting [`Liveness`](crate::Liveness).
-pub fn segments(log: &RocksLog) -> (u64, u64) {
+pub fn closed_segment_stats(log: &RocksLog) -> (u64, u64) {
     let active = log.shared().active.load(Ordering::Acquire);
     let (mut segments, mut bytes) = (BTreeSet::new(), 0);
     for group in log.shared().groups.load().values() {
@@ -218,9 +228,9 @@ pub fn segments(log: &RocksLog) -> (u64, u64) {
 }
 
 /// Returns the runs of each closed segment, with their live sizes.
-fn census(log: &RocksLog) -> BTreeMap<u64, Vec<Piece>> {
+fn segment_usage(log: &RocksLog) -> BTreeMap<u64, Vec<RunUsage>> {
     let active = log.shared().active.load(Ordering::Acquire);
-    let mut segments: BTreeMap<u64, Vec<Piece>> = BTreeMap::new();
+    let mut segments: BTreeMap<u64, Vec<RunUsage>> = BTreeMap::new();
     for group in log.shared().groups.load_full().values() {
         let (first, runs) = {
             let state = group.lock();
@@ -236,9 +246,9 @@ fn census(log: &RocksLog) -> BTreeMap<u64, Vec<Piece>> {
             let live = if is_pinned {
                 run.bytes
             } else {
-                live(group, &run, first)
+                live_bytes(group, &run, first)
             };
-            segments.entry(run.segment).or_default().push(Piece {
+            segments.entry(run.segment).or_default().push(RunUsage {
                 group: group.clone(),
                 run,
                 live,
@@ -251,68 +261,68 @@ fn census(log: &RocksLog) -> BTreeMap<u64, Vec<Piece>> {
 }
 
 /// Estimates the live bytes of a run. `first` is the group's first unpurged index.
-fn live(group: &Group, run: &Run, first: u64) -> u64 {
+fn live_bytes(group: &Group, run: &Run, first: u64) -> u64 {
     // An unopened group has no liveness information, so keep everything.
-    if group.opened().is_none() || first <= run.first {
+    if group.opened_durability().is_none() || first <= run.first {
         return run.bytes;
     }
     let purged_end = first.min(run.last + 1);
-    let whole = u128::from(run.last - run.first + 1);
-    let unpurged = u128::from(run.bytes) * u128::from(run.last + 1 - purged_end) / whole;
+    let entry_count = u128::from(run.last - run.first + 1);
+    let unpurged = u128::from(run.bytes) * u128::from(run.last + 1 - purged_end) / entry_count;
     let unpurged = u64::try_from(unpurged).unwrap_or(run.bytes);
-    let is_any = u64::from(purged_end <= run.last);
+    let min_unpurged = u64::from(purged_end <= run.last);
     let purged = group
         .liveness()
         .map_or(0, |liveness| liveness.live_bytes(run.first..purged_end));
     // Saturate, because `u64::MAX` stands for unknown liveness.
-    purged.saturating_add(unpurged.max(is_any)).min(run.bytes)
+    purged.saturating_add(unpurged.max(min_unpurged)).min(run.bytes)
 }
 
 /// Copies the live data of the selected segments and flushes it.
 fn copy(
     copier: &mut Copier<'_>,
-    found: BTreeMap<u64, Vec<Piece>>,
-    cleaned: &mut Cleaned,
-) -> Result<Vec<Moved>, StorageError> {
+    selected: BTreeMap<u64, Vec<RunUsage>>,
+    stats: &mut CleanStats,
+) -> Result<Vec<Relocation>, StorageError> {
     let mut moved = Vec::new();
-    for (segment, pieces) in found {
-        let before: u64 = pieces.iter().map(|piece| piece.run.bytes).sum();
-        let copied = if is_dead(&pieces) {
-            drop_all(&pieces)
+    for (segment, usages) in selected {
+        let before: u64 = usages.iter().map(|usage| usage.run.bytes).sum();
+        let copied = if is_dead(&usages) {
+            drop_all(&usages)
         } else {
-            copier.copy(segment, &pieces)?
+            copier.copy(segment, &usages)?
         };
         let after: u64 = copied
             .iter()
             .filter_map(|moved| moved.to)
             .map(|run| run.bytes)
             .sum();
-        cleaned.segments_freed += 1;
-        cleaned.bytes_copied += after;
-        cleaned.bytes_freed += before.saturating_sub(after);
+        stats.segments_freed += 1;
+        stats.bytes_copied += after;
+        stats.bytes_freed += before.saturating_sub(after);
         moved.extend(copied);
     }
     copier.finish()?;
     Ok(moved)
 }
 
-fn drop_all(pieces: &[Piece]) -> Vec<Moved> {
-    let dropped = |piece: &Piece| Moved {
-        group: piece.group.clone(),
-        pin: piece.pin,
-        from: piece.run,
+fn drop_all(usages: &[RunUsage]) -> Vec<Relocation> {
+    let dropped = |usage: &RunUsage| Relocation {
+        group: usage.group.clone(),
+        pin: usage.pin,
+        from: usage.run,
         to: None,
     };
-    pieces.iter().map(dropped).collect()
+    usages.iter().map(dropped).collect()
 }
 
 /// Whether a segment has no live data.
-fn is_dead(pieces: &[Piece]) -> bool {
-    pieces.iter().all(|piece| piece.live == 0)
+fn is_dead(usages: &[RunUsage]) -> bool {
+    usages.iter().all(|usage| usage.live == 0)
 }
 
 /// Has the writer point the segment index at the copies, and waits until that is durable.
-fn relocate(log: &RocksLog, moved: Vec<Moved>) -> Result<(), StorageError> {
+fn relocate(log: &RocksLog, moved: Vec<Relocation>) -> Result<(), StorageError> {
     let (done, finished) = mpsc::sync_channel(1);
     log.send(Op::Move {
         moved,
@@ -333,7 +343,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::group::Found;
+    use crate::group::RecoveredGroup;
     use crate::log::{GroupId, Liveness};
 
     /// Reports the live size as unknown.
@@ -350,9 +360,9 @@ mod tests {
     }
 
     #[test]
-    fn a_run_of_which_nobody_knows_what_is_needed_is_needed() {
-        let group = Group::new(GroupId(1), Found::default());
-        group.open(Kept::Synced);
+    fn run_with_unknown_liveness_is_entirely_live() {
+        let group = Group::new(GroupId(1), RecoveredGroup::default());
+        group.open(Durability::Synced);
         group.set_liveness(Arc::new(Unknown));
         // A sparse run, as in a cold segment: the share of its one unpurged entry rounds down to zero bytes.
         let run = Run {
@@ -362,7 +372,7 @@ mod tests {
             bytes: 1000,
         };
         for first in [1, 5_000, 9_999, 10_000] {
-            assert_eq!(live(&group, &run, first), run.bytes, "{first}");
+            assert_eq!(live_bytes(&group, &run, first), run.bytes, "{first}");
         }
     }
 }

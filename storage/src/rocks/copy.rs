@@ -5,15 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rocksdb::WriteBatch;
 
-use super::clean::Piece;
-use super::draft::Draft;
-use super::op::Moved;
+use super::clean::RunUsage;
+use super::frame_builder::FrameBuilder;
+use super::op::Relocation;
 use super::reader::Reader;
-use super::recover::Frames;
+use super::recover::FrameScanner;
 use super::shared::Shared;
-use crate::directory::{COLD, Run};
 use crate::frame;
 use crate::log::{GroupId, Liveness, StorageError};
+use crate::segment_index::{COLD, Run};
 
 /// Writes cold segments.
 pub struct Copier<'a> {
@@ -25,8 +25,8 @@ pub struct Copier<'a> {
 }
 
 /// The destination of one run's entries: the frame being built, and the run formed by the frames written so far.
-struct Target {
-    draft: Draft,
+struct RunCopy {
+    builder: FrameBuilder,
     run: Option<Run>,
     /// The next source index to examine.
     next: u64,
@@ -44,35 +44,35 @@ impl<'a> Copier<'a> {
     }
 
     /// Copies the live entries of a segment's runs, and returns each run's new location.
-    pub fn copy(&mut self, segment: u64, pieces: &[Piece]) -> Result<Vec<Moved>, StorageError> {
+    pub fn copy(&mut self, segment: u64, usages: &[RunUsage]) -> Result<Vec<Relocation>, StorageError> {
         // A cold segment larger than its memtable would be flushed as two overlapping files.
-        let more: u64 = pieces.iter().map(|piece| piece.live).sum();
-        if self.segment_bytes > 0 && self.segment_bytes + more > self.shared.options.segment_bytes {
+        let incoming: u64 = usages.iter().map(|usage| usage.live).sum();
+        if self.segment_bytes > 0 && self.segment_bytes + incoming > self.shared.options.segment_bytes {
             self.next_segment()?;
         }
         let db = &self.shared.db;
-        let mut frames = Frames::new(db, segment & COLD != 0, segment, GroupId(0))?;
-        let target = |piece: &Piece| Target {
-            draft: Draft::new(piece.group.id),
+        let mut frames = FrameScanner::new(db, segment & COLD != 0, segment, GroupId(0))?;
+        let target = |usage: &RunUsage| RunCopy {
+            builder: FrameBuilder::new(usage.group.id),
             run: None,
-            next: piece.run.first,
+            next: usage.run.first,
         };
-        let mut targets: Vec<(Stripper, Target)> = pieces
+        let mut targets: Vec<(Stripper, RunCopy)> = usages
             .iter()
-            .map(|piece| (Stripper::of(piece), target(piece)))
+            .map(|usage| (Stripper::for_run(usage), target(usage)))
             .collect();
         let is_damaged = loop {
             let (id, frame) = match frames.next() {
-                Ok(Some((found, id, frame))) if found == segment => (id, frame),
+                Ok(Some((frame_segment, id, frame))) if frame_segment == segment => (id, frame),
                 Ok(_) => break false,
                 Err(StorageError::Damaged { .. }) => break true,
                 Err(error) => return Err(error),
             };
-            for (piece, (stripper, target)) in pieces.iter().zip(&mut targets) {
-                if piece.group.id != id {
+            for (usage, (stripper, target)) in usages.iter().zip(&mut targets) {
+                if usage.group.id != id {
                     continue;
                 }
-                let range = frame.first().max(piece.run.first)..frame.next().min(piece.run.last + 1);
+                let range = frame.first().max(usage.run.first)..frame.next().min(usage.run.last + 1);
                 for index in range {
                     target.next = index + 1;
                     if let Some(data) = frame.get(index).and_then(|data| stripper.strip(index, data)) {
@@ -82,15 +82,15 @@ impl<'a> Copier<'a> {
             }
         };
         let mut moved = Vec::new();
-        for (piece, (stripper, mut target)) in pieces.iter().zip(targets) {
+        for (usage, (stripper, mut target)) in usages.iter().zip(targets) {
             if is_damaged {
-                self.copy_rest(piece, &stripper, &mut target)?;
+                self.copy_rest(usage, &stripper, &mut target)?;
             }
-            self.put(&mut target)?;
-            moved.push(Moved {
-                group: piece.group.clone(),
-                pin: piece.pin,
-                from: piece.run,
+            self.write_frame(&mut target)?;
+            moved.push(Relocation {
+                group: usage.group.clone(),
+                pin: usage.pin,
+                from: usage.run,
                 to: target.run,
             });
         }
@@ -101,16 +101,16 @@ impl<'a> Copier<'a> {
     /// is still an error.
     fn copy_rest(
         &mut self,
-        piece: &Piece,
+        usage: &RunUsage,
         stripper: &Stripper,
-        target: &mut Target,
+        target: &mut RunCopy,
     ) -> Result<(), StorageError> {
         let Shared {
             db, cache, metrics, ..
         } = &**self.shared;
         let reader = Reader { db, cache, metrics };
-        for index in target.next..=piece.run.last {
-            let data = match reader.get(&piece.group, index) {
+        for index in target.next..=usage.run.last {
+            let data = match reader.get(&usage.group, index) {
                 Err(StorageError::Missing { .. }) => continue,
                 data => data?,
             };
@@ -130,7 +130,7 @@ impl<'a> Copier<'a> {
     }
 
     /// The number of the first unused cold segment.
-    pub fn next(&self) -> u64 {
+    pub fn next_unused(&self) -> u64 {
         self.segment + u64::from(self.segment_bytes > 0)
     }
 
@@ -142,22 +142,22 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    fn add(&mut self, target: &mut Target, index: u64, data: Bytes) -> Result<(), StorageError> {
+    fn add(&mut self, target: &mut RunCopy, index: u64, data: Bytes) -> Result<(), StorageError> {
         if !target
-            .draft
-            .has_room(index, data.len(), self.shared.options.frame_bytes)
+            .builder
+            .fits(index, data.len(), self.shared.options.frame_bytes)
         {
-            self.put(target)?;
+            self.write_frame(target)?;
         }
-        target.draft.push(index, data);
+        target.builder.push(index, data);
         Ok(())
     }
 
-    fn put(&mut self, target: &mut Target) -> Result<(), StorageError> {
-        let Some(frame) = target.draft.take(self.segment, &mut self.value) else {
+    fn write_frame(&mut self, target: &mut RunCopy) -> Result<(), StorageError> {
+        let Some(frame) = target.builder.finish(self.segment, &mut self.value) else {
             return Ok(());
         };
-        let key = frame::key(self.segment, target.draft.group(), frame.first);
+        let key = frame::key(self.segment, target.builder.group(), frame.first);
         self.batch.put(key, &self.value);
         self.segment_bytes += frame.bytes;
         target.run = Some(match target.run {
@@ -188,15 +188,15 @@ struct Stripper {
 }
 
 impl Stripper {
-    fn of(piece: &Piece) -> Stripper {
-        let first = if piece.group.opened().is_some() && !piece.is_pinned {
-            piece.group.lock().first
+    fn for_run(usage: &RunUsage) -> Stripper {
+        let first = if usage.group.opened_durability().is_some() && !usage.is_pinned {
+            usage.group.lock().first
         } else {
             0
         };
         Stripper {
             first,
-            liveness: piece.group.liveness(),
+            liveness: usage.group.liveness(),
         }
     }
 

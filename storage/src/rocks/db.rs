@@ -17,13 +17,13 @@ use rocksdb::{
 
 use super::error::storage_error;
 use super::manifest;
-use super::pace::Pace;
-use crate::directory::Run;
+use super::pace::FlushPace;
+use crate::data_dir::DataDir;
 use crate::files::open_tables;
-use crate::folder::Folder;
 use crate::frame::{key, parse_key};
 use crate::log::{GroupId, StorageError};
 use crate::options::Options;
+use crate::segment_index::Run;
 
 /// Column family of appended frames.
 pub const HOT: &str = "log";
@@ -34,10 +34,10 @@ const FAMILIES: [&str; 3] = [DEFAULT_COLUMN_FAMILY_NAME, HOT, META];
 /// WAL files kept for reuse. Overwriting a block syncs faster than allocating a new one.
 const RECYCLED_WALS: usize = 4;
 /// Size of the log's RocksDB block cache, half of which is reserved for index blocks. Frames have their own cache.
-const INDEX_CACHE: usize = 8 << 20;
+const INDEX_CACHE_BYTES: usize = 8 << 20;
 
 /// Memtable size of the column families with few rows.
-const SMALL_BUFFER: usize = 4 << 20;
+const SMALL_MEMTABLE_BYTES: usize = 4 << 20;
 
 /// The mode in which a database is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +63,8 @@ pub struct LogDb {
     cold: DB,
     options: rocksdb::Options,
     cold_options: rocksdb::Options,
-    folder: PathBuf,
-    cold_folder: PathBuf,
+    dir: PathBuf,
+    cold_dir: PathBuf,
     synced: WriteOptions,
     unlogged: WriteOptions,
     wants_compression: AtomicBool,
@@ -73,17 +73,17 @@ pub struct LogDb {
 }
 
 impl LogDb {
-    pub fn open(folder: &Folder, access: Access, options: &Options) -> Result<LogDb, StorageError> {
-        let (path, cold_path) = (folder.log(), folder.cold());
+    pub fn open(dir: &DataDir, access: Access, options: &Options) -> Result<LogDb, StorageError> {
+        let (path, cold_path) = (dir.log(), dir.cold());
         manifest::check(&path)?;
         manifest::check(&cold_path)?;
-        let cache = Cache::new_lru_cache(INDEX_CACHE);
+        let cache = Cache::new_lru_cache(INDEX_CACHE_BYTES);
         let base = db_options(access, options);
         // The default family is empty, but needs a small memtable too, or RocksDB would reserve space for a large one.
         let families = FAMILIES.map(|name| {
             let mut family = family_options(&base, name, options, &cache);
             if name != HOT {
-                family.set_write_buffer_size(SMALL_BUFFER.min(memtable_bytes(options)));
+                family.set_write_buffer_size(SMALL_MEMTABLE_BYTES.min(memtable_bytes(options)));
             }
             (name, family)
         });
@@ -98,26 +98,28 @@ impl LogDb {
         cold_base.set_write_buffer_size(memtable_bytes(options));
         let cold_options = family_options(&cold_base, DEFAULT_COLUMN_FAMILY_NAME, options, &cache);
         // Name the default family explicitly, to get a handle for it.
-        let only = [(DEFAULT_COLUMN_FAMILY_NAME, cold_options.clone())];
+        let families_of_cold = [(DEFAULT_COLUMN_FAMILY_NAME, cold_options.clone())];
         let opened = match access {
             Access::Read | Access::Salvage => {
-                DB::open_cf_with_opts_for_read_only(&cold_options, &cold_path, only, false)
+                DB::open_cf_with_opts_for_read_only(&cold_options, &cold_path, families_of_cold, false)
             }
-            Access::Create | Access::Write => DB::open_cf_with_opts(&cold_options, &cold_path, only),
+            Access::Create | Access::Write => {
+                DB::open_cf_with_opts(&cold_options, &cold_path, families_of_cold)
+            }
         };
         let cold = opened.map_err(|error| storage_error(&cold_path, &error))?;
         let mut synced = WriteOptions::default();
         synced.set_sync(true);
         let mut unlogged = WriteOptions::default();
         unlogged.disable_wal(true);
-        let (folder, cold_folder) = (path, cold_path);
+        let (dir, cold_dir) = (path, cold_path);
         Ok(LogDb {
             db,
             cold,
             options: base,
             cold_options,
-            folder,
-            cold_folder,
+            dir,
+            cold_dir,
             synced,
             unlogged,
             wants_compression: AtomicBool::new(false),
@@ -125,8 +127,8 @@ impl LogDb {
         })
     }
 
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     pub fn raw(&self) -> &DB {
@@ -134,21 +136,21 @@ impl LogDb {
     }
 
     /// Returns the column family of the hot or the cold frames.
-    pub fn frames(&self, is_cold: bool) -> Result<Frames<'_>, StorageError> {
-        let (db, name, folder) = match is_cold {
-            true => (&self.cold, DEFAULT_COLUMN_FAMILY_NAME, &self.cold_folder),
-            false => (&self.db, HOT, &self.folder),
+    pub fn frames(&self, is_cold: bool) -> Result<FrameFamily<'_>, StorageError> {
+        let (db, name, dir) = match is_cold {
+            true => (&self.cold, DEFAULT_COLUMN_FAMILY_NAME, &self.cold_dir),
+            false => (&self.db, HOT, &self.dir),
         };
-        Ok(Frames {
+        Ok(FrameFamily {
             db,
             name,
-            family: find(db, name, folder)?,
-            folder,
+            family: find_family(db, name, dir)?,
+            dir,
         })
     }
 
     pub fn family(&self, name: &str) -> Result<&ColumnFamily, StorageError> {
-        find(&self.db, name, &self.folder)
+        find_family(&self.db, name, &self.dir)
     }
 
     /// Writes and syncs a batch. Returns the raw error, so that the caller can distinguish a full disk from a failed one.
@@ -159,14 +161,14 @@ impl LogDb {
     /// Writes the cleaner's copies, which become durable with [`flush_cold`](LogDb::flush_cold).
     pub fn write_cold(&self, batch: WriteBatch) -> Result<(), StorageError> {
         let written = self.cold.write_opt(batch, &self.unlogged);
-        written.map_err(|error| storage_error(&self.cold_folder, &error))
+        written.map_err(|error| storage_error(&self.cold_dir, &error))
     }
 
     pub fn flush_cold(&self) -> Result<(), StorageError> {
         self.apply_compression(true);
         self.cold
             .flush()
-            .map_err(|error| storage_error(&self.cold_folder, &error))
+            .map_err(|error| storage_error(&self.cold_dir, &error))
     }
 
     /// Starts flushing the memtables without waiting, so that later appends go into new files.
@@ -216,7 +218,7 @@ impl LogDb {
     }
 
     /// Sets the pacing of future flushes of the hot or the cold database.
-    pub fn set_pace(&self, is_cold: bool, pace: Pace) {
+    pub fn set_pace(&self, is_cold: bool, pace: FlushPace) {
         if let Err(error) = pace.set(if is_cold { &self.cold } else { &self.db }) {
             tracing::debug!("cannot change the flush rate: {error}");
         }
@@ -229,7 +231,7 @@ impl LogDb {
     }
 
     pub fn error(&self, error: &rocksdb::Error) -> StorageError {
-        storage_error(&self.folder, error)
+        storage_error(&self.dir, error)
     }
 
     /// Sums a RocksDB statistics counter over both databases.
@@ -239,19 +241,19 @@ impl LogDb {
 }
 
 /// The column family that holds the hot or the cold frames.
-pub struct Frames<'a> {
+pub struct FrameFamily<'a> {
     db: &'a DB,
     name: &'static str,
     family: &'a ColumnFamily,
-    folder: &'a Path,
+    dir: &'a Path,
 }
 
-impl<'a> Frames<'a> {
+impl<'a> FrameFamily<'a> {
     /// Returns an iterator for scans. It bypasses the block cache, so that index blocks stay cached.
-    pub fn rows(&self) -> DBRawIterator<'a> {
-        let mut reads = ReadOptions::default();
-        reads.fill_cache(false);
-        self.db.raw_iterator_cf_opt(self.family, reads)
+    pub fn scan(&self) -> DBRawIterator<'a> {
+        let mut read_options = ReadOptions::default();
+        read_options.fill_cache(false);
+        self.db.raw_iterator_cf_opt(self.family, read_options)
     }
 
     /// Returns an iterator for point lookups. It fills the block cache, or each lookup would reread the file's index.
@@ -272,16 +274,16 @@ impl<'a> Frames<'a> {
         let path = |file: LiveFile| {
             let (segment, ..) = parse_key(&file.start_key?)?;
             let name = file.name.trim_start_matches('/');
-            segments.contains(&segment).then(|| self.folder.join(name))
+            segments.contains(&segment).then(|| self.dir.join(name))
         };
         Ok(self.live_files()?.into_iter().filter_map(path).collect())
     }
 
     /// Returns the key ranges of the table files, from RocksDB's metadata.
-    pub fn files(&self) -> Result<Files, StorageError> {
+    pub fn file_ranges(&self) -> Result<FileRanges, StorageError> {
         let files = self.live_files()?.into_iter();
         let spans = files.filter_map(|file| Some((file.start_key?, file.end_key?)));
-        Ok(Files::new(spans.collect()))
+        Ok(FileRanges::new(spans.collect()))
     }
 
     fn live_files(&self) -> Result<Vec<LiveFile>, StorageError> {
@@ -291,30 +293,30 @@ impl<'a> Frames<'a> {
     }
 
     pub fn error(&self, error: &rocksdb::Error) -> StorageError {
-        storage_error(self.folder, error)
+        storage_error(self.dir, error)
     }
 
-    pub fn damaged(&self, what: String) -> StorageError {
+    pub fn damaged(&self, detail: String) -> StorageError {
         StorageError::Damaged {
-            file: self.folder.into(),
+            file: self.dir.into(),
             offset: 0,
-            what,
+            detail,
         }
     }
 }
 
 /// Key ranges of table files, sorted by first key. Each end key is the running maximum of the ends so far.
-pub struct Files(Vec<(Vec<u8>, Vec<u8>)>);
+pub struct FileRanges(Vec<(Vec<u8>, Vec<u8>)>);
 
-impl Files {
-    fn new(mut spans: Vec<(Vec<u8>, Vec<u8>)>) -> Files {
+impl FileRanges {
+    fn new(mut spans: Vec<(Vec<u8>, Vec<u8>)>) -> FileRanges {
         spans.sort();
         for at in 1..spans.len() {
             if spans[at].1 < spans[at - 1].1 {
                 spans[at].1 = spans[at - 1].1.clone();
             }
         }
-        Files(spans)
+        FileRanges(spans)
     }
 
     /// The highest key in any file.
@@ -332,11 +334,11 @@ impl Files {
     }
 }
 
-fn find<'a>(db: &'a DB, name: &str, folder: &Path) -> Result<&'a ColumnFamily, StorageError> {
+fn find_family<'a>(db: &'a DB, name: &str, dir: &Path) -> Result<&'a ColumnFamily, StorageError> {
     db.cf_handle(name).ok_or_else(|| StorageError::Damaged {
-        file: folder.into(),
+        file: dir.into(),
         offset: 0,
-        what: format!("the column family `{name}` is missing"),
+        detail: format!("the column family `{name}` is missing"),
     })
 }
 
@@ -348,7 +350,7 @@ pub fn repair_hot(path: &Path, options: &Options, is_manifest_intact: bool) -> R
     let reopen = |access| {
         let mut base = db_options(access, options);
         base.set_disable_auto_compactions(true);
-        let cache = Cache::new_lru_cache(INDEX_CACHE);
+        let cache = Cache::new_lru_cache(INDEX_CACHE_BYTES);
         let families = FAMILIES.map(|name| (name, family_options(&base, name, options, &cache)));
         DB::open_cf_with_opts(&base, path, families).map(drop)
     };

@@ -8,17 +8,17 @@ use crate::log::StorageError;
 
 /// The cause of a failed write.
 #[derive(Clone, Debug)]
-pub enum Failure {
+pub enum WriteFailure {
     /// The disk is full. RocksDB resumes by itself once there is space.
     NoSpace(String),
     /// A disk quota is exhausted. This is transient too, but RocksDB treats it as permanent until it is reopened.
     NoQuota(String),
     /// There are no file descriptors left. RocksDB also treats this as permanent until it is reopened.
-    NoFiles(String),
+    TooManyOpenFiles(String),
     /// Data that the write had to read is corrupt.
     Damage(StorageError),
     /// The write failed in a way that leaves the on-disk state unknown.
-    Broken(String),
+    Fatal(String),
 }
 
 const NO_QUOTA: &str = "Disk quota exceeded";
@@ -33,7 +33,7 @@ const UNREADABLE: [&str; 5] = [
 ];
 
 /// Phrases in RocksDB's messages that identify a read. Any other operation may have been a partial write.
-const READING: [&str; 7] = [
+const READ_CONTEXTS: [&str; 7] = [
     "While pread",
     "While reading",
     "While open a file for random read:",
@@ -43,111 +43,111 @@ const READING: [&str; 7] = [
     "io_uring read failed",
 ];
 
-impl Failure {
+impl WriteFailure {
     /// Classifies a write error of the database in `dir`.
-    pub fn of(folder: &Path, error: &Error) -> Failure {
-        Failure::parse(folder, error.as_ref())
+    pub fn classify(dir: &Path, error: &Error) -> WriteFailure {
+        WriteFailure::parse(dir, error.as_ref())
     }
 
-    fn parse(folder: &Path, what: &str) -> Failure {
-        match parse(folder, what) {
-            StorageError::Full { .. } if what.contains(NO_QUOTA) => Failure::NoQuota(what.into()),
-            StorageError::Full { .. } => Failure::NoSpace(what.into()),
-            StorageError::NoFiles(what) => Failure::NoFiles(what),
-            damage @ StorageError::Damaged { .. } => Failure::Damage(damage),
-            _ => Failure::Broken(what.into()),
+    fn parse(dir: &Path, message: &str) -> WriteFailure {
+        match parse(dir, message) {
+            StorageError::Full { .. } if message.contains(NO_QUOTA) => WriteFailure::NoQuota(message.into()),
+            StorageError::Full { .. } => WriteFailure::NoSpace(message.into()),
+            StorageError::TooManyOpenFiles(message) => WriteFailure::TooManyOpenFiles(message),
+            damage @ StorageError::Damaged { .. } => WriteFailure::Damage(damage),
+            _ => WriteFailure::Fatal(message.into()),
         }
     }
 }
 
-impl From<StorageError> for Failure {
+impl From<StorageError> for WriteFailure {
     /// Classifies errors from reads that a write depends on, and from files outside RocksDB.
-    fn from(error: StorageError) -> Failure {
+    fn from(error: StorageError) -> WriteFailure {
         match error {
-            StorageError::Full { .. } => Failure::NoSpace(error.to_string()),
-            StorageError::NoFiles(what) => Failure::NoFiles(what),
-            StorageError::Damaged { .. } => Failure::Damage(error),
-            error => Failure::Broken(error.to_string()),
+            StorageError::Full { .. } => WriteFailure::NoSpace(error.to_string()),
+            StorageError::TooManyOpenFiles(message) => WriteFailure::TooManyOpenFiles(message),
+            StorageError::Damaged { .. } => WriteFailure::Damage(error),
+            error => WriteFailure::Fatal(error.to_string()),
         }
     }
 }
 
 /// Converts an error of the database in `dir`.
-pub fn storage_error(folder: &Path, error: &Error) -> StorageError {
-    parse(folder, error.as_ref())
+pub fn storage_error(dir: &Path, error: &Error) -> StorageError {
+    parse(dir, error.as_ref())
 }
 
-fn parse(folder: &Path, what: &str) -> StorageError {
-    if is_no_space(what) {
+fn parse(dir: &Path, message: &str) -> StorageError {
+    if is_no_space(message) {
         return StorageError::Full {
             free_bytes: 0,
-            mark_bytes: 1,
+            min_free_bytes: 1,
         };
     }
-    if is_no_file(what) {
-        return StorageError::NoFiles(what.into());
+    if is_out_of_descriptors(message) {
+        return StorageError::TooManyOpenFiles(message.into());
     }
-    if what.starts_with("Result incomplete:") {
-        return StorageError::OnDisk;
+    if message.starts_with("Result incomplete:") {
+        return StorageError::NotCached;
     }
-    let is_of = |kinds: &[&str]| kinds.iter().any(|kind| what.starts_with(kind));
-    let is_missing = what.contains("No such file") || what.contains("does not exist");
-    let is_damage = is_of(&["Corruption:", "Invalid argument: Column family not found"])
-        || (is_missing && is_of(&["IO error:", "Invalid argument:", "NotFound:"]))
-        || (is_unreadable(what) && is_of(&["IO error:"]));
+    let starts_with_any = |kinds: &[&str]| kinds.iter().any(|kind| message.starts_with(kind));
+    let is_missing = message.contains("No such file") || message.contains("does not exist");
+    let is_damage = starts_with_any(&["Corruption:", "Invalid argument: Column family not found"])
+        || (is_missing && starts_with_any(&["IO error:", "Invalid argument:", "NotFound:"]))
+        || (is_unreadable(message) && starts_with_any(&["IO error:"]));
     match is_damage {
-        true => damaged(folder, what.into()),
-        false => StorageError::Io(what.into()),
+        true => damaged(dir, message.into()),
+        false => StorageError::Io(message.into()),
     }
 }
 
 /// Whether the message reports a full disk or an exhausted quota.
-fn is_no_space(what: &str) -> bool {
+fn is_no_space(message: &str) -> bool {
     ["No space left", "NoSpace", NO_QUOTA]
         .iter()
-        .any(|text| what.contains(text))
+        .any(|text| message.contains(text))
 }
 
 /// Whether the message reports that the process or system is out of file descriptors.
-fn is_no_file(what: &str) -> bool {
-    what.contains("Too many open files")
+fn is_out_of_descriptors(message: &str) -> bool {
+    message.contains("Too many open files")
 }
 
 /// Whether the message reports a media error during a read.
-fn is_unreadable(what: &str) -> bool {
-    let has = |texts: &[&str]| texts.iter().any(|text| what.contains(text));
-    has(&READING) && has(&UNREADABLE)
+fn is_unreadable(message: &str) -> bool {
+    let has = |texts: &[&str]| texts.iter().any(|text| message.contains(text));
+    has(&READ_CONTEXTS) && has(&UNREADABLE)
 }
 
 /// Whether the message reports a stale file handle, as on NFS.
-pub fn is_stale(what: &str) -> bool {
-    what.contains("Stale file handle")
+pub fn is_stale(message: &str) -> bool {
+    message.contains("Stale file handle")
 }
 
-fn damaged(folder: &Path, what: String) -> StorageError {
-    if what.contains("create_if_missing is false") {
-        let what = "the file is missing".to_owned();
+fn damaged(dir: &Path, message: String) -> StorageError {
+    if message.contains("create_if_missing is false") {
+        let message = "the file is missing".to_owned();
         return StorageError::Damaged {
-            file: folder.join("CURRENT"),
+            file: dir.join("CURRENT"),
             offset: 0,
-            what,
+            detail: message,
         };
     }
-    let file = what
+    let file = message
         .split([' ', ',', ';', '\'', '"'])
-        .find_map(|word| file(folder, word));
-    let offset = what
+        .find_map(|word| named_file(dir, word));
+    let offset = message
         .split_once(" offset ")
         .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
     StorageError::Damaged {
-        file: file.unwrap_or_else(|| folder.into()),
+        file: file.unwrap_or_else(|| dir.into()),
         offset: offset.unwrap_or(0),
-        what,
+        detail: message,
     }
 }
 
 /// Returns the path of the RocksDB file named by this word of an error message, if any.
-fn file(folder: &Path, word: &str) -> Option<PathBuf> {
+fn named_file(dir: &Path, word: &str) -> Option<PathBuf> {
     let word = word.trim_end_matches([':', '.', ')']).trim_start_matches('(');
     let name = Path::new(word).file_name()?.to_str()?;
     let is_file = name.ends_with(".sst")
@@ -155,13 +155,13 @@ fn file(folder: &Path, word: &str) -> Option<PathBuf> {
         || name.starts_with("MANIFEST-")
         || name.starts_with("OPTIONS-")
         || name == "CURRENT";
-    is_file.then(|| folder.join(name))
+    is_file.then(|| dir.join(name))
 }
 
 /// Aborts the process, because the on-disk state is unknown and nothing more may be acknowledged.
-pub fn abort(what: &str) -> ! {
-    tracing::error!("disk failure, on-disk state is unknown: {what}");
-    eprintln!("mainstem: disk failure, on-disk state is unknown: {what}");
+pub fn abort(message: &str) -> ! {
+    tracing::error!("disk failure, on-disk state is unknown: {message}");
+    eprintln!("mainstem: disk failure, on-disk state is unknown: {message}");
     std::process::abort()
 }
 
@@ -169,8 +169,8 @@ pub fn abort(what: &str) -> ! {
 mod tests {
     use super::*;
 
-    fn parse(what: &str) -> (PathBuf, u64) {
-        match damaged(Path::new("/data/log"), what.into()) {
+    fn parse(message: &str) -> (PathBuf, u64) {
+        match damaged(Path::new("/data/log"), message.into()) {
             StorageError::Damaged { file, offset, .. } => (file, offset),
             other => panic!("{other}"),
         }
@@ -185,15 +185,15 @@ mod tests {
         assert_eq!(parse("Corruption: nobody knows"), ("/data/log".into(), 0));
     }
     #[test]
-    fn what_passes_is_told_from_what_does_not() {
-        let kind = |what: &str| match Failure::parse(Path::new("/data/log"), what) {
-            Failure::NoSpace(_) => "space",
-            Failure::NoQuota(_) => "quota",
-            Failure::NoFiles(_) => "files",
-            Failure::Damage(_) => "damage",
-            Failure::Broken(_) => "broken",
+    fn transient_failures_are_distinguished_from_fatal_ones() {
+        let kind = |message: &str| match WriteFailure::parse(Path::new("/data/log"), message) {
+            WriteFailure::NoSpace(_) => "space",
+            WriteFailure::NoQuota(_) => "quota",
+            WriteFailure::TooManyOpenFiles(_) => "files",
+            WriteFailure::Damage(_) => "damage",
+            WriteFailure::Fatal(_) => "broken",
         };
-        for (what, expected) in [
+        for (message, expected) in [
             (
                 "IO error: No space left on device: While appending to file: /data/log/000009.log: No space left on device",
                 "space",
@@ -240,7 +240,7 @@ mod tests {
                 "broken",
             ),
         ] {
-            assert_eq!(kind(what), expected, "{what}");
+            assert_eq!(kind(message), expected, "{message}");
         }
     }
 }

@@ -14,54 +14,55 @@ use super::db::LogDb;
 use super::op::Op;
 use super::reader::Reader;
 use super::recover::Recovered;
-use super::shared::{Shared, keep, wait_for_room};
-use super::wait::patiently;
+use super::retry::retry_read;
+use super::shared::{Shared, run_maintenance, wait_for_space};
 use super::writer::Writer;
-use crate::folder::{Folder, Lock};
-use crate::group::{Found, Group};
+use crate::data_dir::{DataDir, DirLock};
+use crate::group::{Group, RecoveredGroup};
 use crate::log::{
-    Bounds, Cleaned, Done, Entry, GroupId, Kept, LiveEntries, Liveness, LogStore, Note, Room, StorageError,
+    Bounds, CleanStats, Completion, Durability, Entry, FreeSpace, GroupId, LiveEntries, Liveness, LogStore,
+    Note, StorageError,
 };
 use crate::options::Options;
 use crate::pins::Pin;
-use crate::space::Space;
+use crate::space::SpaceMonitor;
 use crate::watermark::{Marks, Watermark};
 
 /// Capacity of the writer's queue. Callers block when it is full.
-const MAX_WAITING: usize = 16 << 10;
+const MAX_QUEUED_OPS: usize = 16 << 10;
 /// Arguments of [`RocksLog::start`].
-pub struct Parts {
-    pub folder: Folder,
+pub struct LogParts {
+    pub dir: DataDir,
     pub db: LogDb,
     pub options: Options,
-    pub space: Space,
+    pub space: SpaceMonitor,
     pub watermark: Watermark,
-    pub unreported: Option<Marks>,
+    pub frozen_marks: Option<Marks>,
     pub recovered: Recovered,
     pub read_only: Option<StorageError>,
-    pub lock: Arc<Lock>,
+    pub lock: Arc<DirLock>,
 }
 
 /// The work that remains after a group's in-memory state has been changed.
-pub(super) struct Next {
+pub(super) struct FollowUp {
     /// An operation to queue for the writer.
     op: Option<Op>,
     /// A completion to call immediately, with its result.
-    tell: Option<(Done, Result<(), StorageError>)>,
+    immediate: Option<(Completion, Result<(), StorageError>)>,
 }
 
-impl Next {
-    pub(super) fn write(op: Op) -> Next {
-        Next {
+impl FollowUp {
+    pub(super) fn write(op: Op) -> FollowUp {
+        FollowUp {
             op: Some(op),
-            tell: None,
+            immediate: None,
         }
     }
 
-    pub(super) fn tell(done: Done, result: Result<(), StorageError>) -> Next {
-        Next {
+    pub(super) fn complete(done: Completion, result: Result<(), StorageError>) -> FollowUp {
+        FollowUp {
             op: None,
-            tell: Some((done, result)),
+            immediate: Some((done, result)),
         }
     }
 }
@@ -72,14 +73,14 @@ pub struct RocksLog {
     /// `None` if the writer has stopped or was never started.
     ops: Option<Sender<Op>>,
     writer: Option<JoinHandle<()>>,
-    keeper: Option<(Arc<AtomicBool>, JoinHandle<()>)>,
+    maintenance: Option<(Arc<AtomicBool>, JoinHandle<()>)>,
     /// Held while a group is added.
-    adding: Mutex<()>,
+    add_group_lock: Mutex<()>,
     pub(super) cleaner: Mutex<super::clean::Cleaner>,
 }
 
 impl RocksLog {
-    pub fn start(parts: Parts) -> Result<RocksLog, StorageError> {
+    pub fn start(parts: LogParts) -> Result<RocksLog, StorageError> {
         let (active, next_cold) = (parts.recovered.active, parts.recovered.next_cold);
         let shared = Arc::new(Shared::new(parts));
         let read_only = shared.read_only();
@@ -87,39 +88,39 @@ impl RocksLog {
             shared,
             ops: None,
             writer: None,
-            keeper: None,
-            adding: Mutex::default(),
+            maintenance: None,
+            add_group_lock: Mutex::default(),
             cleaner: Mutex::new(super::clean::Cleaner::new(next_cold)),
         };
         match read_only {
             None => {
                 log.spawn_writer(active)?;
-                log.spawn_keeper(keep)?;
+                log.spawn_maintenance(run_maintenance)?;
             }
-            Some(StorageError::Full { .. }) => log.spawn_keeper(wait_for_room)?,
+            Some(StorageError::Full { .. }) => log.spawn_maintenance(wait_for_space)?,
             Some(_) => (),
         }
         Ok(log)
     }
 
     fn spawn_writer(&mut self, active: u64) -> Result<(), StorageError> {
-        let (ops, queue) = channel::bounded(MAX_WAITING);
+        let (ops, queue) = channel::bounded(MAX_QUEUED_OPS);
         let writer = Writer::new(self.shared.clone(), queue, active);
         let thread = thread::Builder::new()
             .name("log-writer".into())
             .spawn(move || writer.run());
-        self.writer = Some(thread.map_err(no_thread)?);
+        self.writer = Some(thread.map_err(spawn_error)?);
         self.ops = Some(ops);
         Ok(())
     }
 
-    fn spawn_keeper(&mut self, work: fn(&Shared, &AtomicBool)) -> Result<(), StorageError> {
+    fn spawn_maintenance(&mut self, work: fn(&Shared, &AtomicBool)) -> Result<(), StorageError> {
         let (stop, shared) = (Arc::new(AtomicBool::new(false)), self.shared.clone());
         let stopped = stop.clone();
-        let keeper = thread::Builder::new()
+        let maintenance = thread::Builder::new()
             .name("log-keeper".into())
             .spawn(move || work(&shared, &stopped));
-        self.keeper = Some((stop, keeper.map_err(no_thread)?));
+        self.maintenance = Some((stop, maintenance.map_err(spawn_error)?));
         Ok(())
     }
 
@@ -156,31 +157,36 @@ impl RocksLog {
     }
 
     fn refuse(&self, op: Op) {
-        let reason = self.closed();
+        let reason = self.closed_error();
         if let Some(done) = op.into_done() {
             done(Err(reason));
         }
     }
 
-    fn closed(&self) -> StorageError {
+    fn closed_error(&self) -> StorageError {
         let read_only = self.shared.read_only();
         read_only.unwrap_or_else(|| StorageError::Io("the log is closed".into()))
     }
 
     /// Changes a group's in-memory state and queues the matching operation under one lock, so that both are ordered alike.
-    pub(super) fn change(&self, id: GroupId, done: Done, change: impl FnOnce(&Arc<Group>, Done) -> Next) {
+    pub(super) fn change(
+        &self,
+        id: GroupId,
+        done: Completion,
+        change: impl FnOnce(&Arc<Group>, Completion) -> FollowUp,
+    ) {
         let group = match (self.shared.read_only(), self.group(id)) {
             (None, Ok(group)) => group,
             (Some(error), _) | (_, Err(error)) => return done(Err(error)),
         };
-        let order = group.order.lock();
-        let Next { op, tell } = change(&group, done);
+        let order = group.submit_order.lock();
+        let FollowUp { op, immediate } = change(&group, done);
         let unsent = op.and_then(|op| self.queue(op).err());
         drop(order);
         // Run completions after unlocking, because they may append again.
-        if let Some((done, result)) = tell {
+        if let Some((done, result)) = immediate {
             done(match unsent {
-                Some(_) => Err(self.closed()),
+                Some(_) => Err(self.closed_error()),
                 None => result,
             });
         }
@@ -190,24 +196,24 @@ impl RocksLog {
     }
 
     fn close(&mut self) {
-        self.shared.space.give_up();
+        self.shared.space.fail_blocked_writes();
         self.ops = None;
-        let me = thread::current().id();
-        if let Some((stop, keeper)) = self.keeper.take() {
+        let current_thread = thread::current().id();
+        if let Some((stop, maintenance)) = self.maintenance.take() {
             stop.store(true, Ordering::Release);
-            keeper.thread().unpark();
-            if keeper.thread().id() != me {
+            maintenance.thread().unpark();
+            if maintenance.thread().id() != current_thread {
                 // The thread returns no result.
-                let _ = keeper.join();
+                let _ = maintenance.join();
             }
         }
         if let Some(writer) = self.writer.take()
-            && writer.thread().id() != me
+            && writer.thread().id() != current_thread
         {
             let _ = writer.join();
         }
         if self.shared.read_only().is_none() {
-            self.shared.note_manifests();
+            self.shared.record_manifests();
             self.shared.write_watermark();
         }
     }
@@ -220,15 +226,15 @@ impl Drop for RocksLog {
 }
 
 impl LogStore for RocksLog {
-    fn open_group(&self, group: GroupId, kept: Kept) -> Result<(), StorageError> {
-        let _adding = self.adding.lock();
+    fn open_group(&self, group: GroupId, durability: Durability) -> Result<(), StorageError> {
+        let _guard = self.add_group_lock.lock();
         let groups = self.shared.groups.load_full();
         if let Some(group) = groups.get(&group) {
-            group.open(kept);
+            group.open(durability);
             return Ok(());
         }
-        let new = Group::new(group, Found::default());
-        new.open(kept);
+        let new = Group::new(group, RecoveredGroup::default());
+        new.open(durability);
         let mut groups = BTreeMap::clone(&groups);
         groups.insert(group, Arc::new(new));
         self.shared.groups.store(Arc::new(groups));
@@ -241,14 +247,14 @@ impl LogStore for RocksLog {
         read_only.or_else(|| self.shared.space.is_full())
     }
 
-    fn room(&self) -> Room {
-        self.shared.space.room()
+    fn free_space(&self) -> FreeSpace {
+        self.shared.space.free_space()
     }
 
-    fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
+    fn append(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
         let metrics = &self.shared.metrics;
         self.change(group, done, |group, done| {
-            let kept = group.kept();
+            let durability = group.durability();
             let mut state = group.lock();
             let in_order = (state.next..)
                 .zip(&entries)
@@ -256,25 +262,25 @@ impl LogStore for RocksLog {
             if !in_order {
                 let next = state.next;
                 let error = format!("entries for group {} do not start at index {next}", group.id.0);
-                return Next::tell(done, Err(StorageError::Io(error)));
+                return FollowUp::complete(done, Err(StorageError::Io(error)));
             }
             if entries.is_empty() {
-                return match kept {
-                    Kept::Synced => Next::write(Op::Sync { done }),
-                    Kept::Async | Kept::Memory => Next::tell(done, Ok(())),
+                return match durability {
+                    Durability::Synced => FollowUp::write(Op::Sync { done }),
+                    Durability::Async | Durability::Memory => FollowUp::complete(done, Ok(())),
                 };
             }
             let entries: Vec<Bytes> = entries.into_iter().map(|entry| entry.data).collect();
-            let first = state.append(entries.iter().cloned(), kept);
+            let first = state.append(entries.iter().cloned(), durability);
             drop(state);
-            if kept == Kept::Memory {
-                return Next::tell(done, Ok(()));
+            if durability == Durability::Memory {
+                return FollowUp::complete(done, Ok(()));
             }
             let bytes: usize = entries.iter().map(Bytes::len).sum();
             metrics.appended_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-            let (tell, done) = match kept {
-                Kept::Async => (Some((done, Ok(()))), None),
-                Kept::Synced | Kept::Memory => (None, Some(done)),
+            let (immediate, done) = match durability {
+                Durability::Async => (Some((done, Ok(()))), None),
+                Durability::Synced | Durability::Memory => (None, Some(done)),
             };
             let op = Some(Op::Append {
                 group: group.clone(),
@@ -282,20 +288,20 @@ impl LogStore for RocksLog {
                 entries,
                 done,
             });
-            Next { op, tell }
+            FollowUp { op, immediate }
         });
     }
 
-    fn truncate(&self, group: GroupId, from: u64, done: Done) {
+    fn truncate(&self, group: GroupId, from: u64, done: Completion) {
         self.change(group, done, |group, done| {
             let mut state = group.lock();
             state.truncate(from);
-            if group.kept() == Kept::Memory {
+            if group.durability() == Durability::Memory {
                 state.written = state.next;
-                return Next::tell(done, Ok(()));
+                return FollowUp::complete(done, Ok(()));
             }
-            state.begin_cut(from);
-            Next::write(Op::Truncate {
+            state.begin_truncation(from);
+            FollowUp::write(Op::Truncate {
                 group: group.clone(),
                 from,
                 done,
@@ -303,17 +309,17 @@ impl LogStore for RocksLog {
         });
     }
 
-    fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Done) {
+    fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Completion) {
         self.change(group, done, |group, done| {
             let mut state = group.lock();
             state.purge(first);
             state.set_note(Note::Purged, Some(note.clone()));
-            if group.kept() == Kept::Memory {
+            if group.durability() == Durability::Memory {
                 state.written = state.next;
-                return Next::tell(done, Ok(()));
+                return FollowUp::complete(done, Ok(()));
             }
             let first = state.first;
-            Next::write(Op::Purge {
+            FollowUp::write(Op::Purge {
                 group: group.clone(),
                 first,
                 note,
@@ -322,7 +328,7 @@ impl LogStore for RocksLog {
         });
     }
 
-    fn set_note(&self, group: GroupId, note: Note, value: Bytes, done: Done) {
+    fn set_note(&self, group: GroupId, note: Note, value: Bytes, done: Completion) {
         self.change_note(group, note, Some(value), Some(done));
     }
 
@@ -330,7 +336,7 @@ impl LogStore for RocksLog {
         self.change_note(group, note, Some(value), None);
     }
 
-    fn remove_note(&self, group: GroupId, note: Note, done: Done) {
+    fn remove_note(&self, group: GroupId, note: Note, done: Completion) {
         self.change_note(group, note, None, Some(done));
     }
 
@@ -347,33 +353,33 @@ impl LogStore for RocksLog {
         self.group(group).map_or(0, |group| group.lock().durable())
     }
 
-    fn sync(&self, group: GroupId, done: Done) {
-        self.change(group, done, |group, done| match group.kept() {
-            Kept::Memory => Next::tell(done, Ok(())),
-            Kept::Synced | Kept::Async => Next::write(Op::Sync { done }),
+    fn sync(&self, group: GroupId, done: Completion) {
+        self.change(group, done, |group, done| match group.durability() {
+            Durability::Memory => FollowUp::complete(done, Ok(())),
+            Durability::Synced | Durability::Async => FollowUp::write(Op::Sync { done }),
         });
     }
 
     fn read(&self, group: GroupId, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
         let group = self.group(group)?;
-        self.checked(|| self.reader().read(&group, range.clone(), max_bytes))
+        self.checked_read(|| self.reader().read(&group, range.clone(), max_bytes))
     }
 
     fn get(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
         let group = self.group(group)?;
-        self.checked(|| self.reader().get(&group, index))
+        self.checked_read(|| self.reader().get(&group, index))
     }
 
-    fn get_held(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
+    fn get_cached(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
         let group = self.group(group)?;
-        self.reader().get_held(&group, index)
+        self.reader().get_cached(&group, index)
     }
 
-    fn reset(&self, group: GroupId, next: u64, note: Bytes, done: Done) {
+    fn reset(&self, group: GroupId, next: u64, note: Bytes, done: Completion) {
         self.reset_group(group, next, note, done);
     }
 
-    fn restore(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
+    fn restore(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
         self.restore_entries(group, entries, done);
     }
 
@@ -388,7 +394,7 @@ impl LogStore for RocksLog {
         max_bytes: usize,
     ) -> Result<LiveEntries, StorageError> {
         let group = self.group(group)?;
-        self.checked(|| self.reader().live_entries(&group, range.clone(), max_bytes))
+        self.checked_read(|| self.reader().live_entries(&group, range.clone(), max_bytes))
     }
 
     fn bytes(&self, group: GroupId, range: Range<u64>) -> u64 {
@@ -432,20 +438,20 @@ impl LogStore for RocksLog {
     fn clean(
         &self,
         checkpoint: &mut dyn FnMut() -> Result<(), StorageError>,
-    ) -> Result<Cleaned, StorageError> {
+    ) -> Result<CleanStats, StorageError> {
         let mut cleaner = self.cleaner.lock();
         let cleaned = cleaner.clean(self, checkpoint);
-        cleaned.inspect_err(|error| self.shared.found(error))
+        cleaned.inspect_err(|error| self.shared.on_error(error))
     }
 }
 
 impl RocksLog {
     /// Runs a read, retrying while file descriptors are exhausted, and records any corruption that it finds.
-    fn checked<T>(&self, read: impl FnMut() -> Result<T, StorageError>) -> Result<T, StorageError> {
-        patiently(&self.shared.space, read).inspect_err(|error| self.shared.found(error))
+    fn checked_read<T>(&self, read: impl FnMut() -> Result<T, StorageError>) -> Result<T, StorageError> {
+        retry_read(&self.shared.space, read).inspect_err(|error| self.shared.on_error(error))
     }
 }
 
-fn no_thread(error: std::io::Error) -> StorageError {
+fn spawn_error(error: std::io::Error) -> StorageError {
     StorageError::Io(format!("cannot start the log thread: {error}"))
 }

@@ -11,44 +11,45 @@ use crate::group::Group;
 use crate::log::GroupId;
 
 /// Number of consecutive entries, called a unit, whose liveness is checked together.
-const UNIT: u64 = 1024;
+const UNIT_ENTRIES: u64 = 1024;
 
 /// Fraction of dead bytes at which a unit is stripped. It is lower than on disk, because memory is what limits these streams.
-const GARBAGE: f64 = 0.2;
+const GARBAGE_RATIO: f64 = 0.2;
 
 /// State kept between cleaning passes.
 #[derive(Default)]
 pub struct MemoryCleaner {
     /// The live bytes of each unit when it was last stripped, by group and first index.
-    needed: HashMap<GroupId, BTreeMap<u64, u64>>,
+    live_when_stripped: HashMap<GroupId, BTreeMap<u64, u64>>,
 }
 
 impl MemoryCleaner {
     /// Drops or strips the purged entries of an in-memory group. Returns the bytes freed.
     pub fn clean(&mut self, group: &Group) -> u64 {
         let liveness = group.liveness();
-        let known = self.needed.entry(group.id).or_default();
-        let before = std::mem::take(known);
+        let recorded = self.live_when_stripped.entry(group.id).or_default();
+        let before = std::mem::take(recorded);
         let pin = group.pins.newest();
         let (mut from, mut freed) = (group.pins.end(), 0);
         loop {
             let (first, mut entries) = {
                 let state = group.lock();
-                (state.first, state.purged_in_memory(from, UNIT as usize))
+                (state.first, state.purged_in_memory(from, UNIT_ENTRIES as usize))
             };
             let Some((index, _)) = entries.first() else {
                 return freed;
             };
-            let start = index / UNIT * UNIT;
-            let range = start..(start + UNIT).min(first);
-            let is_whole = range.end == start + UNIT;
+            let start = index / UNIT_ENTRIES * UNIT_ENTRIES;
+            let range = start..(start + UNIT_ENTRIES).min(first);
+            let is_full_unit = range.end == start + UNIT_ENTRIES;
             from = range.end;
             entries.retain(|(index, _)| range.contains(index));
             let live = liveness.as_ref().map_or(0, |liveness| liveness.live_bytes(range));
-            let was = before.get(&start).filter(|_| is_whole).copied();
-            let had = was.unwrap_or_else(|| entries.iter().map(|(_, data)| data.len() as u64).sum());
-            if live > 0 && live as f64 > had as f64 * (1.0 - GARBAGE) {
-                known.extend(was.map(|was| (start, was)));
+            let previous_live = before.get(&start).filter(|_| is_full_unit).copied();
+            let baseline =
+                previous_live.unwrap_or_else(|| entries.iter().map(|(_, data)| data.len() as u64).sum());
+            if live > 0 && live as f64 > baseline as f64 * (1.0 - GARBAGE_RATIO) {
+                recorded.extend(previous_live.map(|previous_live| (start, previous_live)));
                 continue;
             }
             for (index, data) in entries {
@@ -66,8 +67,8 @@ impl MemoryCleaner {
                     state.replace_in_memory(index, stripped);
                 }
             }
-            if is_whole {
-                known.insert(start, live);
+            if is_full_unit {
+                recorded.insert(start, live);
             }
         }
     }
@@ -80,52 +81,54 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
-    use crate::group::Found;
-    use crate::log::{Kept, Liveness};
+    use crate::group::RecoveredGroup;
+    use crate::log::{Durability, Liveness};
     use crate::pins::Pins;
 
     const LEN: u64 = 100;
 
     /// Reports the same number of live bytes for every entry.
     #[derive(Default)]
-    struct Part {
-        needed: AtomicU64,
+    struct PartlyLive {
+        live_per_entry: AtomicU64,
         strips: AtomicU64,
     }
 
-    impl Liveness for Part {
+    impl Liveness for PartlyLive {
         fn live_bytes(&self, range: Range<u64>) -> u64 {
-            (range.end - range.start) * self.needed.load(Ordering::Relaxed)
+            (range.end - range.start) * self.live_per_entry.load(Ordering::Relaxed)
         }
 
         fn strip(&self, _: u64, entry: &Bytes) -> Option<Bytes> {
             self.strips.fetch_add(1, Ordering::Relaxed);
             // A stripped entry keeps some overhead to preserve its layout.
-            let needed = self.needed.load(Ordering::Relaxed) as usize;
-            (needed > 0).then(|| entry.slice(..entry.len().min(needed + 40)))
+            let live_per_entry = self.live_per_entry.load(Ordering::Relaxed) as usize;
+            (live_per_entry > 0).then(|| entry.slice(..entry.len().min(live_per_entry + 40)))
         }
     }
 
     /// Reports everything as dead, and briefly takes a pin during each `strip`.
-    struct Pinned(Pins);
+    struct PinsWhileStripping(Pins);
 
-    impl Liveness for Pinned {
+    impl Liveness for PinsWhileStripping {
         fn live_bytes(&self, _: Range<u64>) -> u64 {
             0
         }
 
         fn strip(&self, _: u64, _: &Bytes) -> Option<Bytes> {
-            drop(self.0.take(u64::MAX));
+            drop(self.0.acquire(u64::MAX));
             None
         }
     }
 
     #[test]
-    fn what_was_said_under_a_pin_does_not_count() {
-        let group = Group::new(GroupId(1), Found::default());
-        group.open(Kept::Memory);
-        group.set_liveness(Arc::new(Pinned(group.pins.clone())));
-        group.lock().append([Bytes::from_static(b"x")], Kept::Memory);
+    fn liveness_reported_during_a_pin_is_ignored() {
+        let group = Group::new(GroupId(1), RecoveredGroup::default());
+        group.open(Durability::Memory);
+        group.set_liveness(Arc::new(PinsWhileStripping(group.pins.clone())));
+        group
+            .lock()
+            .append([Bytes::from_static(b"x")], Durability::Memory);
         group.lock().purge(1);
         assert_eq!(MemoryCleaner::default().clean(&group), 0);
         assert_eq!(group.lock().purged_in_memory(0, 10).len(), 1);
@@ -133,28 +136,28 @@ mod tests {
 
     #[test]
     fn entries_are_stripped_when_enough_of_them_died() {
-        let group = Group::new(GroupId(1), Found::default());
-        group.open(Kept::Memory);
-        let part = Arc::new(Part::default());
+        let group = Group::new(GroupId(1), RecoveredGroup::default());
+        group.open(Durability::Memory);
+        let part = Arc::new(PartlyLive::default());
         group.set_liveness(Arc::clone(&part) as Arc<dyn Liveness>);
-        let entries = (0..3 * UNIT).map(|_| Bytes::from(vec![0; LEN as usize]));
-        group.lock().append(entries, Kept::Memory);
-        group.lock().purge(2 * UNIT);
+        let entries = (0..3 * UNIT_ENTRIES).map(|_| Bytes::from(vec![0; LEN as usize]));
+        group.lock().append(entries, Durability::Memory);
+        group.lock().purge(2 * UNIT_ENTRIES);
         let mut cleaner = MemoryCleaner::default();
-        let mut clean = |needed| {
-            part.needed.store(needed, Ordering::Relaxed);
+        let mut clean = |live_per_entry| {
+            part.live_per_entry.store(live_per_entry, Ordering::Relaxed);
             let freed = cleaner.clean(&group);
             (freed, part.strips.swap(0, Ordering::Relaxed))
         };
         assert_eq!(clean(LEN), (0, 0));
         assert_eq!(clean(90), (0, 0));
-        assert_eq!(clean(20), (2 * UNIT * 40, 2 * UNIT));
+        assert_eq!(clean(20), (2 * UNIT_ENTRIES * 40, 2 * UNIT_ENTRIES));
         // The entries now occupy three times their live size, but stripping them again would free nothing.
         assert_eq!(clean(20), (0, 0));
         assert_eq!(clean(18), (0, 0));
-        assert_eq!(clean(10), (2 * UNIT * 10, 2 * UNIT));
+        assert_eq!(clean(10), (2 * UNIT_ENTRIES * 10, 2 * UNIT_ENTRIES));
         assert_eq!(clean(10), (0, 0));
-        assert_eq!(clean(0), (2 * UNIT * 50, 2 * UNIT));
+        assert_eq!(clean(0), (2 * UNIT_ENTRIES * 50, 2 * UNIT_ENTRIES));
         assert_eq!(clean(0), (0, 0));
     }
 }

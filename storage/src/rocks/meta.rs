@@ -7,15 +7,15 @@
 //! 'd' segment u64 BE, group u32 BE   version u8 = 1, then (first u64, last u64, bytes u64) for each run     (little-endian)
 //! ```
 
-use crate::directory::Run;
 use crate::log::{GroupId, Note};
+use crate::segment_index::Run;
 
 const VERSION: u8 = 1;
 
 pub const NOTE: u8 = b'n';
 pub const FIRST: u8 = b'f';
 pub const ACTIVE: u8 = b'a';
-pub const DIRECTORY: u8 = b'd';
+pub const SEGMENT_INDEX: u8 = b'd';
 
 pub fn note_key(group: GroupId, note: Note) -> [u8; 6] {
     let [a, b, c, d] = group.0.to_be_bytes();
@@ -27,8 +27,8 @@ pub fn first_key(group: GroupId) -> [u8; 5] {
     [FIRST, a, b, c, d]
 }
 
-pub fn directory_key(segment: u64, group: GroupId) -> [u8; 13] {
-    let mut key = [DIRECTORY; 13];
+pub fn segment_index_key(segment: u64, group: GroupId) -> [u8; 13] {
+    let mut key = [SEGMENT_INDEX; 13];
     key[1..9].copy_from_slice(&segment.to_be_bytes());
     key[9..].copy_from_slice(&group.0.to_be_bytes());
     key
@@ -71,7 +71,7 @@ pub enum Row<'a> {
     Note(GroupId, u8, &'a [u8]),
     First(GroupId, u64),
     Active(u64),
-    Directory(GroupId, Vec<Run>),
+    SegmentIndex(GroupId, Vec<Run>),
 }
 
 /// Parses a row. Returns `None` if it is malformed.
@@ -83,9 +83,9 @@ pub fn parse<'a>(key: &[u8], value: &'a [u8]) -> Option<Row<'a>> {
         (NOTE, 5) => Some(Row::Note(group(&key[..4])?, key[4], value)),
         (FIRST, 4) => Some(Row::First(group(key)?, number()?)),
         (ACTIVE, 0) => Some(Row::Active(number()?)),
-        (DIRECTORY, 12) => {
+        (SEGMENT_INDEX, 12) => {
             let segment = u64::from_be_bytes(key[..8].try_into().ok()?);
-            Some(Row::Directory(group(&key[8..])?, decode_runs(segment, value)?))
+            Some(Row::SegmentIndex(group(&key[8..])?, decode_runs(segment, value)?))
         }
         _ => None,
     }
@@ -99,7 +99,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn directory_rows_round_trip(
+        fn segment_index_rows_round_trip(
             segment: u64,
             group: u32,
             fields in prop::collection::vec((0..u64::MAX / 2, 0..u64::MAX / 4, any::<u64>()), 0..5),
@@ -108,9 +108,9 @@ mod tests {
                 .into_iter()
                 .map(|(first, more, bytes)| Run { first, last: first + more, segment, bytes })
                 .collect();
-            let key = directory_key(segment, GroupId(group));
+            let key = segment_index_key(segment, GroupId(group));
             let row = encode_runs(&runs);
-            prop_assert_eq!(parse(&key, &row), Some(Row::Directory(GroupId(group), runs)));
+            prop_assert_eq!(parse(&key, &row), Some(Row::SegmentIndex(GroupId(group), runs)));
         }
 
         #[test]
@@ -124,7 +124,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_survived(key: Vec<u8>, value: Vec<u8>) {
+        fn arbitrary_bytes_do_not_panic(key: Vec<u8>, value: Vec<u8>) {
             let _ = parse(&key, &value);
         }
     }

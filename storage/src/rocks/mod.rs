@@ -1,12 +1,12 @@
 //! The RocksDB implementation of the log and state stores.
 
-pub mod alone;
 pub mod alter;
 pub mod clean;
 pub mod copy;
 pub mod db;
-pub mod draft;
 pub mod error;
+pub mod exclusive;
+pub mod frame_builder;
 pub mod install;
 pub mod live;
 pub mod log;
@@ -17,10 +17,10 @@ pub mod op;
 pub mod pace;
 pub mod reader;
 pub mod recover;
+pub mod retry;
 pub mod salvage;
 pub mod shared;
 pub mod shrink;
 pub mod state;
 pub mod verify;
-pub mod wait;
 pub mod writer;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::directory::Run;
 use crate::group::Group;
-use crate::log::{Done, Entry, Note};
+use crate::log::{Completion, Entry, Note};
+use crate::segment_index::Run;
 
 /// An operation for the log writer.
 pub enum Op {
@@ -14,18 +14,18 @@ pub enum Op {
         group: Arc<Group>,
         first: u64,
         entries: Vec<Bytes>,
-        done: Option<Done>,
+        done: Option<Completion>,
     },
     Truncate {
         group: Arc<Group>,
         from: u64,
-        done: Done,
+        done: Completion,
     },
     Purge {
         group: Arc<Group>,
         first: u64,
         note: Bytes,
-        done: Done,
+        done: Completion,
     },
     Note {
         group: Arc<Group>,
@@ -33,31 +33,31 @@ pub enum Op {
         /// `None` removes the note.
         value: Option<Bytes>,
         /// `None` defers the write until the next batch.
-        done: Option<Done>,
+        done: Option<Completion>,
     },
     Reset {
         group: Arc<Group>,
         next: u64,
         note: Bytes,
-        done: Done,
+        done: Completion,
     },
     Restore {
         group: Arc<Group>,
         entries: Vec<Entry>,
-        done: Done,
+        done: Completion,
     },
     Sync {
-        done: Done,
+        done: Completion,
     },
     /// Records runs that the cleaner has copied or found dead.
     Move {
-        moved: Vec<Moved>,
-        done: Done,
+        moved: Vec<Relocation>,
+        done: Completion,
     },
 }
 
 /// A run that the cleaner has copied or dropped.
-pub struct Moved {
+pub struct Relocation {
     pub group: Arc<Group>,
     /// The group's newest pin number when liveness was checked.
     pub pin: u64,
@@ -76,17 +76,17 @@ impl Op {
     }
 
     /// Whether the operation reads the database, and so cannot share a batch with earlier operations.
-    pub fn is_alone(&self) -> bool {
+    pub fn needs_own_batch(&self) -> bool {
         matches!(self, Op::Truncate { .. } | Op::Reset { .. } | Op::Move { .. })
     }
 
     /// Whether the operation waits for the next batch instead of triggering a write.
-    pub fn may_wait(&self) -> bool {
+    pub fn is_deferrable(&self) -> bool {
         matches!(self, Op::Note { done: None, .. })
     }
 
     /// Returns the operation's completion callback, if it has one.
-    pub fn into_done(self) -> Option<Done> {
+    pub fn into_done(self) -> Option<Completion> {
         match self {
             Op::Append { done, .. } | Op::Note { done, .. } => done,
             Op::Truncate { done, .. }

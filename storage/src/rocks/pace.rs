@@ -11,22 +11,22 @@ use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, DB};
 
 /// The load is low if a segment took at least this long per byte to fill (33 MB/s), and the previous one has been flushed.
-const CALM_NS_A_BYTE: u64 = 30;
+const LOW_LOAD_NS_PER_BYTE: u64 = 30;
 
 /// Consecutive low-load segments before returning to small writes. This is high because some disks are too slow for them at any
 /// load.
-const CALM_SEGMENTS: u32 = 16;
+const LOW_LOAD_SEGMENTS: u32 = 16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Pace {
+pub enum FlushPace {
     /// Writes of 64 KiB, each of which waits for the previous one to reach the disk.
-    Gentle,
+    Throttled,
     /// The initial setting: writes of 1 MiB without waiting.
     #[default]
-    Full,
+    FullSpeed,
 }
 
-impl Pace {
+impl FlushPace {
     /// Applies this pacing to future flushes.
     ///
     /// # Errors
@@ -38,8 +38,8 @@ impl Pace {
             c"strict_bytes_per_sync",
         ];
         let values = match self {
-            Pace::Gentle => [c"65536", c"32768", c"true"],
-            Pace::Full => [c"1048576", c"1048576", c"false"],
+            FlushPace::Throttled => [c"65536", c"32768", c"true"],
+            FlushPace::FullSpeed => [c"1048576", c"1048576", c"false"],
         };
         let (keys, values) = (keys.map(CStr::as_ptr), values.map(CStr::as_ptr));
         let mut error = ptr::null_mut();
@@ -51,42 +51,42 @@ impl Pace {
             if error.is_null() {
                 return Ok(());
             }
-            let words = CStr::from_ptr(error).to_string_lossy().into_owned();
+            let message = CStr::from_ptr(error).to_string_lossy().into_owned();
             ffi::rocksdb_free(error.cast());
-            Err(words)
+            Err(message)
         }
     }
 }
 
 /// Chooses the flush pacing from the rate at which segments fill.
 pub struct Pacer {
-    pace: Pace,
+    pace: FlushPace,
     /// The time at which the active segment was started.
-    begun_ns: u64,
+    started_ns: u64,
     /// Consecutive segments written under low load.
-    calm: u32,
+    low_load_streak: u32,
 }
 
 impl Pacer {
     pub fn new(now_ns: u64) -> Pacer {
         Pacer {
-            pace: Pace::Full,
-            begun_ns: now_ns,
-            calm: CALM_SEGMENTS,
+            pace: FlushPace::FullSpeed,
+            started_ns: now_ns,
+            low_load_streak: LOW_LOAD_SEGMENTS,
         }
     }
 
     /// Returns the pacing for the segment just closed, if it has changed. `is_behind` means that an earlier segment is still
     /// being flushed.
-    pub fn segment_closed(&mut self, now_ns: u64, bytes: u64, is_behind: bool) -> Option<Pace> {
-        let took_ns = now_ns.saturating_sub(std::mem::replace(&mut self.begun_ns, now_ns));
-        self.calm = match is_behind || took_ns < bytes * CALM_NS_A_BYTE {
+    pub fn segment_closed(&mut self, now_ns: u64, bytes: u64, is_behind: bool) -> Option<FlushPace> {
+        let took_ns = now_ns.saturating_sub(std::mem::replace(&mut self.started_ns, now_ns));
+        self.low_load_streak = match is_behind || took_ns < bytes * LOW_LOAD_NS_PER_BYTE {
             true => 0,
-            false => self.calm.saturating_add(1),
+            false => self.low_load_streak.saturating_add(1),
         };
-        let pace = match self.calm >= CALM_SEGMENTS {
-            true => Pace::Gentle,
-            false => Pace::Full,
+        let pace = match self.low_load_streak >= LOW_LOAD_SEGMENTS {
+            true => FlushPace::Throttled,
+            false => FlushPace::FullSpeed,
         };
         (std::mem::replace(&mut self.pace, pace) != pace).then_some(pace)
     }
@@ -98,35 +98,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_are_small_only_while_there_is_time() {
+    fn flushes_are_throttled_only_under_low_load() {
         const BYTES: u64 = 1 << 20;
-        const CALM_NS: u64 = BYTES * CALM_NS_A_BYTE;
+        const LOW_LOAD_NS: u64 = BYTES * LOW_LOAD_NS_PER_BYTE;
         let (mut pacer, mut now_ns) = (Pacer::new(0), 0);
         let mut close = |after_ns, is_behind| {
             now_ns += after_ns;
             pacer.segment_closed(now_ns, BYTES, is_behind)
         };
-        assert_eq!(close(CALM_NS, false), Some(Pace::Gentle));
-        for (after_ns, is_behind) in [(CALM_NS - 1, false), (60 * CALM_NS, true)] {
-            assert_eq!(close(CALM_NS, false), None);
-            assert_eq!(close(after_ns, is_behind), Some(Pace::Full));
-            for _ in 1..CALM_SEGMENTS {
-                assert_eq!(close(CALM_NS, false), None);
+        assert_eq!(close(LOW_LOAD_NS, false), Some(FlushPace::Throttled));
+        for (after_ns, is_behind) in [(LOW_LOAD_NS - 1, false), (60 * LOW_LOAD_NS, true)] {
+            assert_eq!(close(LOW_LOAD_NS, false), None);
+            assert_eq!(close(after_ns, is_behind), Some(FlushPace::FullSpeed));
+            for _ in 1..LOW_LOAD_SEGMENTS {
+                assert_eq!(close(LOW_LOAD_NS, false), None);
             }
-            assert_eq!(close(CALM_NS, false), Some(Pace::Gentle));
+            assert_eq!(close(LOW_LOAD_NS, false), Some(FlushPace::Throttled));
         }
     }
 
     #[test]
-    fn rocksdb_takes_both_paces() {
-        let folder = tempfile::tempdir().unwrap();
-        let db = DB::open_default(folder.path()).unwrap();
+    fn rocksdb_accepts_both_paces() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = DB::open_default(dir.path()).unwrap();
         for (pace, line) in [
-            (Pace::Gentle, "strict_bytes_per_sync=true"),
-            (Pace::Full, "strict_bytes_per_sync=false"),
+            (FlushPace::Throttled, "strict_bytes_per_sync=true"),
+            (FlushPace::FullSpeed, "strict_bytes_per_sync=false"),
         ] {
             pace.set(&db).unwrap();
-            let files = folder.path().read_dir().unwrap().map(|file| file.unwrap().path());
+            let files = dir.path().read_dir().unwrap().map(|file| file.unwrap().path());
             let newest = files
                 .filter(|path| path.to_string_lossy().contains("OPTIONS-"))
                 .max();
@@ -135,11 +135,11 @@ mod tests {
     }
 
     #[test]
-    fn options_that_can_not_be_kept_are_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let db = DB::open_default(folder.path()).unwrap();
-        folder.close().unwrap();
-        let error = Pace::Gentle.set(&db).unwrap_err();
+    fn failure_to_persist_options_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = DB::open_default(dir.path()).unwrap();
+        dir.close().unwrap();
+        let error = FlushPace::Throttled.set(&db).unwrap_err();
         assert!(error.contains("unable to persist options"), "{error}");
     }
 }

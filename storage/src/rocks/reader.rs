@@ -9,24 +9,24 @@ use rocksdb::DBRawIterator;
 use super::db::{self, LogDb};
 use super::recover::{damaged, decode};
 use crate::cache::FrameCache;
-use crate::directory::Run;
-use crate::frame::{Frame, KEY, key, parse_key};
-use crate::group::{Group, Place};
+use crate::frame::{Frame, KEY_BYTES, key, parse_key};
+use crate::group::{Group, Location};
 use crate::log::{Entry, StorageError};
 use crate::metrics::Metrics;
+use crate::segment_index::Run;
 
 /// Bytes of frames fetched by a random read, including the requested frame.
-const READ_AHEAD: usize = 16 << 10;
+const READ_AHEAD_BYTES: usize = 16 << 10;
 
 /// Read-ahead for sequential readers. It is limited to the cache size divided by the next constant.
-const READ_ON: usize = 256 << 10;
-const READ_ON_OF_CACHE: usize = 64;
+const SEQUENTIAL_READ_AHEAD_BYTES: usize = 256 << 10;
+const READ_AHEAD_CACHE_DIVISOR: usize = 64;
 
 /// Maximum lookups of an entry that the cleaner keeps moving during the read.
-const MAX_TRIES: u32 = 8;
+const MAX_ATTEMPTS: u32 = 8;
 
 /// A group, one of its runs, and the group's truncation generation.
-type Of<'a> = (&'a Group, Run, u64);
+type RunRef<'a> = (&'a Group, Run, u64);
 
 /// Reads entries through the frame cache.
 pub struct Reader<'a> {
@@ -41,44 +41,44 @@ impl Reader<'_> {
             group: group.id.0,
             index,
         };
-        for _ in 0..MAX_TRIES {
-            let place = group.lock().place(index);
-            let (run, generation) = match place {
-                Place::Here(data) => {
+        for _ in 0..MAX_ATTEMPTS {
+            let location = group.lock().locate(index);
+            let (run, generation) = match location {
+                Location::InMemory(data) => {
                     self.metrics.tail_hits.fetch_add(1, Ordering::Relaxed);
                     return Ok(data);
                 }
-                Place::In(run, generation) => (run, generation),
-                Place::Nowhere => return Err(missing()),
+                Location::OnDisk(run, generation) => (run, generation),
+                Location::Absent => return Err(missing()),
             };
             match self.frame(group, run, generation, index)? {
                 Some(frame) => return frame.get(index).ok_or_else(missing),
-                None if self.may_miss(group, run, index) => return Err(missing()),
+                None if self.was_cleaned(group, run, index) => return Err(missing()),
                 None => (),
             }
         }
-        self.lost(group, index)
+        self.lost_entry_error(group, index)
     }
 
     /// Like [`Self::get`], but uses only the in-memory tail and the frame cache.
-    pub fn get_held(&self, group: &Group, index: u64) -> Result<Bytes, StorageError> {
+    pub fn get_cached(&self, group: &Group, index: u64) -> Result<Bytes, StorageError> {
         let missing = || StorageError::Missing {
             group: group.id.0,
             index,
         };
-        let place = group.lock().place(index);
-        match place {
-            Place::Here(data) => {
+        let location = group.lock().locate(index);
+        match location {
+            Location::InMemory(data) => {
                 self.metrics.tail_hits.fetch_add(1, Ordering::Relaxed);
                 Ok(data)
             }
-            Place::In(run, generation) => {
+            Location::OnDisk(run, generation) => {
                 let frame = self.cache.get(group.id, run.segment, generation, index);
-                let frame = frame.ok_or(StorageError::OnDisk)?;
+                let frame = frame.ok_or(StorageError::NotCached)?;
                 self.metrics.cache_hits.fetch_add(1, Ordering::Relaxed);
                 frame.get(index).ok_or_else(missing)
             }
-            Place::Nowhere => Err(missing()),
+            Location::Absent => Err(missing()),
         }
     }
 
@@ -93,13 +93,13 @@ impl Reader<'_> {
         let mut bytes = 0;
         let mut index = range.start;
         while index < range.end && (bytes < max_bytes || entries.is_empty()) {
-            let (place, end) = self.stretch(group, index)?;
+            let (location, end) = self.source_for(group, index)?;
             let end = end.min(range.end);
             while index < end && (bytes < max_bytes || entries.is_empty()) {
-                let data = match &place {
+                let data = match &location {
                     Some(frame) => frame.get(index),
-                    None => match group.lock().place(index) {
-                        Place::Here(data) => Some(data),
+                    None => match group.lock().locate(index) {
+                        Location::InMemory(data) => Some(data),
                         // The entry was evicted from the tail, so look up its frame.
                         _ => break,
                     },
@@ -118,20 +118,20 @@ impl Reader<'_> {
 
     /// Returns the frame that holds `index`, or `None` if the entry is in memory, and the index up to which that source is
     /// valid.
-    fn stretch(&self, group: &Group, index: u64) -> Result<(Option<Frame>, u64), StorageError> {
-        for _ in 0..MAX_TRIES {
-            let place = group.lock().place(index);
-            match place {
-                Place::Here(_) => return Ok((None, u64::MAX)),
-                Place::Nowhere => {
+    fn source_for(&self, group: &Group, index: u64) -> Result<(Option<Frame>, u64), StorageError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let location = group.lock().locate(index);
+            match location {
+                Location::InMemory(_) => return Ok((None, u64::MAX)),
+                Location::Absent => {
                     return Err(StorageError::Missing {
                         group: group.id.0,
                         index,
                     });
                 }
-                Place::In(run, generation) => {
+                Location::OnDisk(run, generation) => {
                     let found = self.frame(group, run, generation, index)?;
-                    if found.is_none() && self.may_miss(group, run, index) {
+                    if found.is_none() && self.was_cleaned(group, run, index) {
                         return Err(StorageError::Missing {
                             group: group.id.0,
                             index,
@@ -144,20 +144,20 @@ impl Reader<'_> {
                 }
             }
         }
-        self.lost(group, index)
+        self.lost_entry_error(group, index)
     }
 
     /// Whether a failed lookup means that the entry was cleaned away, as opposed to moved or lost.
-    fn may_miss(&self, group: &Group, run: Run, index: u64) -> bool {
+    fn was_cleaned(&self, group: &Group, run: Run, index: u64) -> bool {
         (run.is_cold() || index < group.lock().first) && self.is_still_in(group, run, index)
     }
 
     pub(super) fn is_still_in(&self, group: &Group, run: Run, index: u64) -> bool {
-        matches!(group.lock().place(index), Place::In(now, _) if now.segment == run.segment)
+        matches!(group.lock().locate(index), Location::OnDisk(now, _) if now.segment == run.segment)
     }
 
     /// Reports corruption: the segment index lists an entry that is not on disk.
-    pub(super) fn lost<T>(&self, group: &Group, index: u64) -> Result<T, StorageError> {
+    pub(super) fn lost_entry_error<T>(&self, group: &Group, index: u64) -> Result<T, StorageError> {
         Err(damaged(
             self.db,
             format!("entry {index} of group {} no longer exists", group.id.0),
@@ -180,19 +180,19 @@ impl Reader<'_> {
         let source = self.db.frames(run.is_cold())?;
         let before = index.checked_sub(1);
         let before = before.and_then(|before| self.cache.get(group.id, run.segment, generation, before));
-        let (mut rows, enough) = self.seek(&source, key(run.segment, group.id, index), before.is_some());
+        let (mut rows, read_ahead) = self.seek(&source, key(run.segment, group.id, index), before.is_some());
         if rows.status().is_err() {
-            return self.beside_damage(&source, (group, run, generation), index);
+            return self.find_near_damage(&source, (group, run, generation), index);
         }
-        let Some(wanted) = self.take(&source, &rows, (group, run, generation))? else {
+        let Some(wanted) = self.load_frame(&source, &rows, (group, run, generation))? else {
             return rows.status().map(|()| None).map_err(|error| source.error(&error));
         };
         // Read ahead into the cache, because the next request is usually for a neighboring frame.
         let mut ahead = wanted.size();
-        while ahead < enough {
+        while ahead < read_ahead {
             rows.next();
             // Ignore read-ahead errors. A reader of those entries will get them.
-            let Ok(Some(frame)) = self.take(&source, &rows, (group, run, generation)) else {
+            let Ok(Some(frame)) = self.load_frame(&source, &rows, (group, run, generation)) else {
                 break;
             };
             ahead += frame.size();
@@ -204,42 +204,45 @@ impl Reader<'_> {
     /// previous frame is cached, so the entry probably starts a frame, and seeking backward would reread the previous one.
     fn seek<'a>(
         &self,
-        source: &db::Frames<'a>,
-        entry: [u8; KEY],
-        is_next: bool,
+        source: &db::FrameFamily<'a>,
+        entry: [u8; KEY_BYTES],
+        is_sequential: bool,
     ) -> (DBRawIterator<'a>, usize) {
-        if is_next {
-            let mut rows = source.rows();
+        if is_sequential {
+            let mut rows = source.scan();
             rows.seek(entry);
             if rows.key() == Some(&entry) {
-                let room = self.cache.bound() / READ_ON_OF_CACHE;
-                return (rows, room.clamp(READ_AHEAD, READ_ON));
+                let cache_share = self.cache.max_bytes() / READ_AHEAD_CACHE_DIVISOR;
+                return (
+                    rows,
+                    cache_share.clamp(READ_AHEAD_BYTES, SEQUENTIAL_READ_AHEAD_BYTES),
+                );
             }
         }
         let mut rows = source.lookup();
         rows.seek_for_prev(entry);
-        (rows, READ_AHEAD)
+        (rows, READ_AHEAD_BYTES)
     }
 
     /// Finds the frame after a failed seek, by scanning forward from an earlier position. The corrupt block may be a neighbor
     /// that the seek merely touched.
-    fn beside_damage(
+    fn find_near_damage(
         &self,
-        source: &db::Frames<'_>,
-        of @ (group, run, _): Of<'_>,
+        source: &db::FrameFamily<'_>,
+        run_ref @ (group, run, _): RunRef<'_>,
         index: u64,
     ) -> Result<Option<Frame>, StorageError> {
-        let (mut rows, mut step) = (source.rows(), 1);
+        let (mut rows, mut step) = (source.scan(), 1);
         while !rows.valid() && step <= index - run.first {
-            rows = source.rows();
+            rows = source.scan();
             rows.seek_for_prev(key(run.segment, group.id, index - step));
             step *= 2;
         }
         if !rows.valid() {
-            rows = source.rows();
+            rows = source.scan();
             rows.seek(key(run.segment, group.id, run.first));
         }
-        while let Some(frame) = self.take(source, &rows, of)? {
+        while let Some(frame) = self.load_frame(source, &rows, run_ref)? {
             if frame.covers(index) {
                 return Ok(Some(frame));
             }
@@ -250,11 +253,11 @@ impl Reader<'_> {
 
     /// Decodes and caches the frame at the iterator's position. Returns `None` at the end, or if it belongs to another segment
     /// or group.
-    fn take(
+    fn load_frame(
         &self,
-        source: &db::Frames<'_>,
+        source: &db::FrameFamily<'_>,
         rows: &DBRawIterator<'_>,
-        (group, run, generation): Of<'_>,
+        (group, run, generation): RunRef<'_>,
     ) -> Result<Option<Frame>, StorageError> {
         let Some((key, value)) = rows.item() else {
             return Ok(None);

@@ -7,15 +7,15 @@ use rocksdb::{DBRawIterator, IteratorMode};
 
 use super::db::{self, LogDb};
 use super::meta::{self, Row};
-use crate::directory::Run;
 use crate::frame::{FRAME_OVERHEAD, Frame, key, parse_key};
-use crate::group::Found;
+use crate::group::RecoveredGroup;
 use crate::log::{GroupId, StorageError};
+use crate::segment_index::Run;
 
 /// The log's state as recovered from disk.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
-    pub groups: BTreeMap<GroupId, Found>,
+    pub groups: BTreeMap<GroupId, RecoveredGroup>,
     /// The segment that was active last.
     pub active: u64,
     /// Whether that segment contains any frames.
@@ -30,7 +30,7 @@ pub fn recover(db: &LogDb) -> Result<Recovered, StorageError> {
 }
 
 /// Like [`recover`], but skips unreadable data.
-pub fn recover_rest(db: &LogDb) -> Result<Recovered, StorageError> {
+pub fn recover_skipping_damage(db: &LogDb) -> Result<Recovered, StorageError> {
     recover_with(db, |error| {
         tracing::warn!("skipping unreadable data: {error}");
         Ok(())
@@ -43,7 +43,7 @@ fn recover_with(
 ) -> Result<Recovered, StorageError> {
     let mut recovered = Recovered {
         active: 1,
-        next_cold: crate::directory::COLD,
+        next_cold: crate::segment_index::COLD,
         ..Recovered::default()
     };
     read_meta(db, &mut recovered).or_else(&on_damage)?;
@@ -55,8 +55,8 @@ fn recover_with(
         from = GroupId(next);
     }
     let active = recovered.active;
-    for found in recovered.groups.values_mut() {
-        found.runs.merge(active, found.first);
+    for log in recovered.groups.values_mut() {
+        log.runs.merge(active, log.first);
     }
     if let Some(last) = last_cold_segment(db)? {
         recovered.next_cold = last + 1;
@@ -70,14 +70,14 @@ fn read_meta(db: &LogDb, recovered: &mut Recovered) -> Result<(), StorageError> 
         let parsed = meta::parse(&key, &value);
         match parsed.ok_or_else(|| damaged(db, "malformed log metadata row".into()))? {
             Row::Note(group, note, value) => {
-                let found = recovered.groups.entry(group).or_default();
-                found.notes.push((note, Bytes::copy_from_slice(value)));
+                let log = recovered.groups.entry(group).or_default();
+                log.notes.push((note, Bytes::copy_from_slice(value)));
             }
             Row::First(group, first) => recovered.groups.entry(group).or_default().first = first,
             Row::Active(segment) => recovered.active = segment,
-            Row::Directory(group, runs) => {
-                let found = recovered.groups.entry(group).or_default();
-                runs.into_iter().for_each(|run| found.runs.insert(run));
+            Row::SegmentIndex(group, runs) => {
+                let log = recovered.groups.entry(group).or_default();
+                runs.into_iter().for_each(|run| log.runs.insert(run));
             }
         }
     }
@@ -87,13 +87,13 @@ fn read_meta(db: &LogDb, recovered: &mut Recovered) -> Result<(), StorageError> 
 /// Adds the active segment's frames of the groups from `from` on. An error includes the group that was being read.
 fn read_active(db: &LogDb, recovered: &mut Recovered, from: GroupId) -> Result<(), (GroupId, StorageError)> {
     let mut at = from;
-    let mut frames = Frames::new(db, false, recovered.active, from).map_err(|error| (at, error))?;
+    let mut frames = FrameScanner::new(db, false, recovered.active, from).map_err(|error| (at, error))?;
     while let Some((segment, group, frame)) = frames.next().map_err(|error| (at, error))? {
         at = group;
         recovered.is_active_used = true;
         recovered.active = segment;
-        let found = recovered.groups.entry(group).or_default();
-        found.runs.append(Run {
+        let log = recovered.groups.entry(group).or_default();
+        log.runs.append(Run {
             first: frame.first(),
             last: frame.next() - 1,
             segment,
@@ -104,23 +104,23 @@ fn read_active(db: &LogDb, recovered: &mut Recovered, from: GroupId) -> Result<(
 }
 
 /// Iterates over frames in key order, verifying each.
-pub struct Frames<'a> {
-    source: db::Frames<'a>,
+pub struct FrameScanner<'a> {
+    source: db::FrameFamily<'a>,
     rows: DBRawIterator<'a>,
 }
 
-impl<'a> Frames<'a> {
+impl<'a> FrameScanner<'a> {
     /// Starts at the group's first frame in the segment.
     pub fn new(
         db: &'a LogDb,
         is_cold: bool,
         segment: u64,
         group: GroupId,
-    ) -> Result<Frames<'a>, StorageError> {
+    ) -> Result<FrameScanner<'a>, StorageError> {
         let source = db.frames(is_cold)?;
-        let mut rows = source.rows();
+        let mut rows = source.scan();
         rows.seek(key(segment, group, 0));
-        Ok(Frames { source, rows })
+        Ok(FrameScanner { source, rows })
     }
 
     /// Returns the next frame with its segment and group, or `None` at the end.
@@ -132,23 +132,23 @@ impl<'a> Frames<'a> {
                 .map(|()| None)
                 .map_err(|error| self.source.error(&error));
         };
-        let found = decode(&self.source, key, value)?;
+        let decoded = decode(&self.source, key, value)?;
         self.rows.next();
-        Ok(Some(found))
+        Ok(Some(decoded))
     }
 }
 
 /// Parses a frame's key and verifies its value.
 pub fn decode(
-    source: &db::Frames<'_>,
+    source: &db::FrameFamily<'_>,
     key: &[u8],
     value: &[u8],
 ) -> Result<(u64, GroupId, Frame), StorageError> {
     let unreadable = || source.damaged("malformed log key".into());
     let (segment, group, first) = parse_key(key).ok_or_else(unreadable)?;
-    let frame = Frame::decode(group, first, Bytes::copy_from_slice(value)).map_err(|what| {
+    let frame = Frame::decode(group, first, Bytes::copy_from_slice(value)).map_err(|detail| {
         source.damaged(format!(
-            "{what}: segment {segment}, group {}, index {first}",
+            "{detail}: segment {segment}, group {}, index {first}",
             group.0
         ))
     })?;
@@ -157,14 +157,14 @@ pub fn decode(
 
 /// Returns the highest cold segment in any table file, even one that the segment index does not list.
 fn last_cold_segment(db: &LogDb) -> Result<Option<u64>, StorageError> {
-    let files = db.frames(true)?.files()?;
+    let files = db.frames(true)?.file_ranges()?;
     Ok(files.last().and_then(parse_key).map(|(segment, ..)| segment))
 }
 
-pub fn damaged(db: &LogDb, what: String) -> StorageError {
+pub fn damaged(db: &LogDb, detail: String) -> StorageError {
     StorageError::Damaged {
-        file: db.folder().into(),
+        file: db.dir().into(),
         offset: 0,
-        what,
+        detail,
     }
 }

@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 use super::db::Access;
 use super::error::storage_error;
 use super::state::RocksState;
-use crate::folder::Folder;
+use crate::data_dir::DataDir;
 use crate::log::StorageError;
 use crate::options::Options;
 use crate::state::{Batch, StateStore};
 
 /// Rows are copied in batches of this size.
-const STEP_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// Maximum key length explored in the search for the next readable row. If keys share a longer prefix, some readable rows are
 /// lost too.
-const MAX_KEY: usize = 512;
+const MAX_KEY_BYTES: usize = 512;
 
 /// A range of lost rows, strictly between two readable keys.
 #[derive(Clone, Debug)]
@@ -31,25 +31,25 @@ pub struct LostRows {
 
 impl LostRows {
     /// Whether the lost range may overlap `from..to`.
-    pub fn may_touch(&self, from: &[u8], to: &[u8]) -> bool {
+    pub fn may_overlap(&self, from: &[u8], to: &[u8]) -> bool {
         self.after.as_slice() < to && self.before.as_deref().is_none_or(|before| before > from)
     }
 }
 
 /// The path of the quarantined state database.
-fn aside(folder: &Folder) -> PathBuf {
-    folder.path().join("state.damaged")
+fn quarantine_path(dir: &DataDir) -> PathBuf {
+    dir.path().join("state.damaged")
 }
 
 /// Fails if a state repair was interrupted, which leaves the store unusable.
-pub fn check_ended(folder: &Folder) -> Result<(), StorageError> {
-    let aside = aside(folder);
-    match aside.exists() {
+pub fn check_repair_finished(dir: &DataDir) -> Result<(), StorageError> {
+    let quarantine = quarantine_path(dir);
+    match quarantine.exists() {
         false => Ok(()),
         true => Err(StorageError::Damaged {
-            file: aside,
+            file: quarantine,
             offset: 0,
-            what: "state repair was interrupted and must be run again".into(),
+            detail: "state repair was interrupted and must be run again".into(),
         }),
     }
 }
@@ -58,50 +58,50 @@ pub fn check_ended(folder: &Folder) -> Result<(), StorageError> {
 ///
 /// `stale` is a reason to distrust the state's manifest even if RocksDB opens it.
 pub fn salvage(
-    folder: &Folder,
+    dir: &DataDir,
     options: &Options,
     stale: Option<StorageError>,
 ) -> Result<Vec<LostRows>, StorageError> {
-    let (state, aside) = (folder.state(), aside(folder));
+    let (state, quarantine) = (dir.state(), quarantine_path(dir));
     // After an interrupted repair, the original loss may no longer be detectable.
-    let again = check_ended(folder).err();
-    if again.is_some() {
+    let interrupted = check_repair_finished(dir).err();
+    if interrupted.is_some() {
         remove(&state)?;
-        rename(folder, &aside, &state)?;
+        rename(dir, &quarantine, &state)?;
     }
     let opened = RocksState::open(&state, Access::Read, options, None);
     match opened.and_then(|opened| opened.verify()) {
-        Ok(_) if again.is_none() && stale.is_none() => return Ok(Vec::new()),
+        Ok(_) if interrupted.is_none() && stale.is_none() => return Ok(Vec::new()),
         Ok(_) | Err(StorageError::Damaged { .. }) => (),
         Err(error) => return Err(error),
     }
-    let (source, suspect) = open_anyhow(&state, options, stale)?;
-    let new = folder.path().join("state.new");
+    let (source, suspect) = open_best_effort(&state, options, stale)?;
+    let new = dir.path().join("state.new");
     remove(&new)?;
     let target = RocksState::open(&new, Access::Create, options, None)?;
     let mut lost = match &source {
         Some(source) => copy(source, &target)?,
         None => Vec::new(),
     };
-    lost.extend(suspect.or(again.map(any)));
+    lost.extend(suspect.or(interrupted.map(all_rows_lost)));
     drop(source);
     target.flush()?;
     drop(target);
     if state.exists() {
-        rename(folder, &state, &aside)?;
+        rename(dir, &state, &quarantine)?;
     }
-    rename(folder, &new, &state)?;
+    rename(dir, &new, &state)?;
     Ok(lost)
 }
 
 /// Deletes the quarantined state, once the loss has been handled.
-pub fn forget(folder: &Folder) -> Result<(), StorageError> {
-    remove(&aside(folder))
+pub fn remove_quarantined(dir: &DataDir) -> Result<(), StorageError> {
+    remove(&quarantine_path(dir))
 }
 
 /// Opens the state, tolerating unreadable files. If the manifest is unusable, rebuilds it from the remaining files, after which
 /// any row may be missing or stale. Returns no database if that fails too.
-fn open_anyhow(
+fn open_best_effort(
     state: &Path,
     options: &Options,
     stale: Option<StorageError>,
@@ -111,17 +111,17 @@ fn open_anyhow(
         Err(error @ StorageError::Damaged { .. }) => error,
         opened => return Ok((Some(opened?), None)),
     };
-    let any = any(error);
+    let all_lost = all_rows_lost(error);
     let repaired = rocksdb::DB::repair(&rocksdb::Options::default(), state);
     let repaired = repaired.map_err(|error| storage_error(state, &error));
     match repaired.and_then(|()| open()) {
-        Err(StorageError::Damaged { .. }) => Ok((None, Some(any))),
-        opened => Ok((Some(opened?), Some(any))),
+        Err(StorageError::Damaged { .. }) => Ok((None, Some(all_lost))),
+        opened => Ok((Some(opened?), Some(all_lost))),
     }
 }
 
 /// Returns a loss that covers all keys.
-fn any(error: StorageError) -> LostRows {
+fn all_rows_lost(error: StorageError) -> LostRows {
     LostRows {
         after: Vec::new(),
         before: None,
@@ -132,17 +132,17 @@ fn any(error: StorageError) -> LostRows {
 fn copy(source: &RocksState, target: &RocksState) -> Result<Vec<LostRows>, StorageError> {
     let (mut lost, mut batch, mut after) = (Vec::new(), Batch::default(), Vec::new());
     let mut rows = source.all_rows();
-    let mut moved = rows.seek(&[]);
+    let mut step = rows.seek(&[]);
     loop {
-        match moved {
+        match step {
             Ok(()) => {
                 let Some((key, value)) = rows.current() else { break };
                 after = key.to_vec();
                 batch.put(key, value);
-                if batch.bytes >= STEP_BYTES {
+                if batch.bytes >= BATCH_BYTES {
                     target.write(std::mem::take(&mut batch))?;
                 }
-                moved = rows.next();
+                step = rows.next();
             }
             Err(error @ StorageError::Damaged { .. }) => {
                 let before = next_readable(source, &after);
@@ -154,7 +154,7 @@ fn copy(source: &RocksState, target: &RocksState) -> Result<Vec<LostRows>, Stora
                 let Some(before) = before else { break };
                 // Use a new iterator, because the old one may retain its error.
                 rows = source.all_rows();
-                moved = rows.seek(&before);
+                step = rows.seek(&before);
             }
             Err(error) => return Err(error),
         }
@@ -165,21 +165,21 @@ fn copy(source: &RocksState, target: &RocksState) -> Result<Vec<LostRows>, Stora
 
 /// Finds the first readable key beyond the corruption that follows `after`, if there is one.
 fn next_readable(source: &RocksState, after: &[u8]) -> Option<Vec<u8>> {
-    let look = |key: &[u8]| -> Result<Option<Vec<u8>>, StorageError> {
+    let probe = |key: &[u8]| -> Result<Option<Vec<u8>>, StorageError> {
         let mut rows = source.all_rows();
         rows.seek(key)?;
         Ok(rows.current().map(|(key, _)| key.to_vec()))
     };
     // Binary search, one key byte at a time: seeking to `bad` fails, and `found` is the lowest readable key so far.
     let (mut bad, mut found) = (Vec::new(), None);
-    while bad.len() < MAX_KEY {
+    while bad.len() < MAX_KEY_BYTES {
         let (mut low, mut high) = (0_u16, 256);
         while low < high {
             let middle = (low + high) / 2;
             bad.push(middle as u8);
-            let looked = look(&bad);
+            let probed = probe(&bad);
             bad.pop();
-            match looked {
+            match probed {
                 Ok(row) => (high, found) = (middle, row),
                 Err(_) => low = middle + 1,
             }
@@ -192,17 +192,17 @@ fn next_readable(source: &RocksState, after: &[u8]) -> Option<Vec<u8>> {
 
 fn remove(path: &Path) -> Result<(), StorageError> {
     match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(path, &error)),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(io_error(path, &error)),
         _ => Ok(()),
     }
 }
 
 /// Renames a database directory durably.
-fn rename(folder: &Folder, from: &Path, to: &Path) -> Result<(), StorageError> {
-    let renamed = fs::rename(from, to).and_then(|()| File::open(folder.path())?.sync_all());
-    renamed.map_err(|error| failed(from, &error))
+fn rename(dir: &DataDir, from: &Path, to: &Path) -> Result<(), StorageError> {
+    let renamed = fs::rename(from, to).and_then(|()| File::open(dir.path())?.sync_all());
+    renamed.map_err(|error| io_error(from, &error))
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> StorageError {
+fn io_error(path: &Path, error: &std::io::Error) -> StorageError {
     StorageError::Io(format!("{}: {error}", path.display()))
 }

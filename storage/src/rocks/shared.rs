@@ -11,25 +11,25 @@ use crossbeam::atomic::AtomicCell;
 
 use super::db::LogDb;
 use super::error::{abort, is_stale};
-use super::log::Parts;
-use super::pace::Pace;
+use super::log::LogParts;
+use super::pace::FlushPace;
 use crate::cache::FrameCache;
-use crate::folder::{Folder, Lock};
+use crate::data_dir::{DataDir, DirLock};
 use crate::group::Group;
-use crate::log::{GroupId, Kept, StorageError};
+use crate::log::{Durability, GroupId, StorageError};
 use crate::metrics::Metrics;
 use crate::options::Options;
-use crate::space::Space;
+use crate::space::SpaceMonitor;
 use crate::watermark::{Marks, Watermark};
 
 /// Minimum interval between watermark writes, and so its lag while the disk keeps up.
-const WATERMARK_EVERY: Duration = Duration::from_millis(50);
+const WATERMARK_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between free space checks.
-const SPACE_EVERY: Duration = Duration::from_millis(500);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Minimum time before reopening the store. Reopening disconnects clients, so this limits the harm if the disk only appears to
 /// have space.
-const OPEN_AGAIN_AFTER: Duration = Duration::from_secs(10);
+const REOPEN_DELAY: Duration = Duration::from_secs(10);
 
 /// State shared by the log's threads.
 pub struct Shared {
@@ -37,30 +37,30 @@ pub struct Shared {
     pub options: Options,
     pub metrics: Metrics,
     pub cache: FrameCache,
-    pub space: Space,
+    pub space: SpaceMonitor,
     pub groups: ArcSwap<BTreeMap<GroupId, Arc<Group>>>,
     /// The segment that receives appends.
     pub active: AtomicU64,
     /// The number of closed segments at the last cleaning pass.
-    pub closed: AtomicU64,
+    pub closed_segments: AtomicU64,
     /// The flush pacing of the most recently closed segment.
-    pub pace: AtomicCell<Pace>,
-    folder: Folder,
+    pub pace: AtomicCell<FlushPace>,
+    dir: DataDir,
     watermark: Watermark,
     /// While loss is being accepted, the watermark keeps these marks, so that an interrupted repair finds the same loss again.
-    pub unreported: ArcSwapOption<Marks>,
-    is_watermark_old: AtomicBool,
+    pub frozen_marks: ArcSwapOption<Marks>,
+    is_watermark_dirty: AtomicBool,
     /// The maintenance thread, which writes the watermark.
-    keeper: OnceLock<Thread>,
+    maintenance_thread: OnceLock<Thread>,
     read_only: ArcSwap<Option<StorageError>>,
-    _lock: Arc<Lock>,
+    _lock: Arc<DirLock>,
 }
 
 impl Shared {
-    pub fn new(parts: Parts) -> Shared {
-        let Parts {
-            unreported,
-            folder,
+    pub fn new(parts: LogParts) -> Shared {
+        let LogParts {
+            frozen_marks,
+            dir,
             db,
             options,
             space,
@@ -71,7 +71,7 @@ impl Shared {
         } = parts;
         let groups = recovered.groups.into_iter();
         let groups = groups
-            .map(|(id, found)| (id, Arc::new(Group::new(id, found))))
+            .map(|(id, recovered_group)| (id, Arc::new(Group::new(id, recovered_group))))
             .collect();
         Shared {
             db,
@@ -80,13 +80,13 @@ impl Shared {
             space,
             groups: ArcSwap::new(Arc::new(groups)),
             active: AtomicU64::new(recovered.active),
-            closed: AtomicU64::new(0),
+            closed_segments: AtomicU64::new(0),
             pace: AtomicCell::default(),
-            folder,
+            dir,
             watermark,
-            unreported: ArcSwapOption::from_pointee(unreported),
-            is_watermark_old: AtomicBool::new(true),
-            keeper: OnceLock::new(),
+            frozen_marks: ArcSwapOption::from_pointee(frozen_marks),
+            is_watermark_dirty: AtomicBool::new(true),
+            maintenance_thread: OnceLock::new(),
             read_only: ArcSwap::new(Arc::new(read_only)),
             options,
             _lock: lock,
@@ -99,11 +99,11 @@ impl Shared {
 
     /// Reacts to an error at run time. Corruption makes the store read-only, because it can no longer prove that it is intact. A
     /// stale handle on a network file system only requires reopening it.
-    pub fn found(&self, error: &StorageError) {
-        if let StorageError::Io(what) = error
-            && is_stale(what)
+    pub fn on_error(&self, error: &StorageError) {
+        if let StorageError::Io(message) = error
+            && is_stale(message)
         {
-            self.space.hold(what);
+            self.space.request_reopen(message);
         }
         if matches!(error, StorageError::Damaged { .. })
             && self.read_only().is_none()
@@ -119,14 +119,14 @@ impl Shared {
     }
 
     /// Records the sequence number of a synced write. Only the writer calls this, so no other write is in progress.
-    pub fn note_synced(&self) {
+    pub fn record_synced(&self) {
         self.watermark.databases().sequence = self.db.raw().latest_sequence_number();
     }
 
     /// Records how far the manifests have grown. RocksDB appends to them in the background.
-    pub fn note_manifests(&self) {
+    pub fn record_manifests(&self) {
         let marks = self.watermark.databases().manifests;
-        for (at, database) in self.folder.databases().iter().enumerate() {
+        for (at, database) in self.dir.databases().iter().enumerate() {
             if let Some(mark) = marks[at].advanced(database) {
                 self.watermark.databases().manifests[at] = mark;
                 self.watermark_changed();
@@ -136,10 +136,10 @@ impl Shared {
 
     /// Marks the watermark as outdated and wakes the maintenance thread.
     pub fn watermark_changed(&self) {
-        if !self.is_watermark_old.swap(true, Ordering::AcqRel)
-            && let Some(keeper) = self.keeper.get()
+        if !self.is_watermark_dirty.swap(true, Ordering::AcqRel)
+            && let Some(maintenance_thread) = self.maintenance_thread.get()
         {
-            keeper.unpark();
+            maintenance_thread.unpark();
         }
     }
 
@@ -149,7 +149,7 @@ impl Shared {
     }
 
     pub fn write_watermark(&self) {
-        if !self.is_watermark_old.swap(false, Ordering::AcqRel) {
+        if !self.is_watermark_dirty.swap(false, Ordering::AcqRel) {
             return;
         }
         match self.watermark.write(|| self.marks()) {
@@ -159,49 +159,53 @@ impl Shared {
                     .fetch_add(bytes as u64, Ordering::Relaxed),
             ),
             // The previous watermark is still valid, since it only understates what is durable.
-            Err(StorageError::Full { .. }) => self.is_watermark_old.store(true, Ordering::Release),
+            Err(StorageError::Full { .. }) => self.is_watermark_dirty.store(true, Ordering::Release),
             Err(error) => abort(&error.to_string()),
         }
     }
 
     fn marks(&self) -> Marks {
-        if let Some(marks) = self.unreported.load().as_deref() {
+        if let Some(marks) = self.frozen_marks.load().as_deref() {
             return marks.clone();
         }
         let groups = self.groups.load();
-        let groups = groups.values().filter(|group| group.kept() != Kept::Memory);
+        let groups = groups
+            .values()
+            .filter(|group| group.durability() != Durability::Memory);
         groups.map(|group| (group.id, group.lock().written)).collect()
     }
 }
 
 /// Waits for free space and then requests a reopen. It runs for a store that was opened read-only because the disk was full.
-pub fn wait_for_room(shared: &Shared, stop: &AtomicBool) {
+pub fn wait_for_space(shared: &Shared, stop: &AtomicBool) {
     let clock = &shared.options.env.clock;
     let began = clock.now_ns();
-    while !stop.load(Ordering::Acquire) && shared.space.held().is_none() {
-        thread::park_timeout(SPACE_EVERY);
-        shared.space.look();
-        let is_early = Duration::from_nanos(clock.now_ns().saturating_sub(began)) < OPEN_AGAIN_AFTER;
-        if !is_early && shared.space.is_full().is_none() && shared.space.has_room_to_open() {
-            shared.space.hold("the disk was full when the store was opened");
+    while !stop.load(Ordering::Acquire) && shared.space.reopen_reason().is_none() {
+        thread::park_timeout(SPACE_CHECK_INTERVAL);
+        shared.space.check();
+        let is_early = Duration::from_nanos(clock.now_ns().saturating_sub(began)) < REOPEN_DELAY;
+        if !is_early && shared.space.is_full().is_none() && shared.space.has_space_to_open() {
+            shared
+                .space
+                .request_reopen("the disk was full when the store was opened");
         }
     }
 }
 
 /// Writes the watermark and checks free space periodically, until `stop` is set.
-pub fn keep(shared: &Shared, stop: &AtomicBool) {
+pub fn run_maintenance(shared: &Shared, stop: &AtomicBool) {
     // Only this thread sets it.
-    let _ = shared.keeper.set(thread::current());
+    let _ = shared.maintenance_thread.set(thread::current());
     let clock = &shared.options.env.clock;
     let since = |at: u64| Duration::from_nanos(clock.now_ns().saturating_sub(at));
-    let mut looked = None;
+    let mut checked_at = None;
     while !stop.load(Ordering::Acquire) {
         let began = clock.now_ns();
         shared.write_watermark();
-        if looked.is_none_or(|at| since(at) >= SPACE_EVERY) {
-            looked = Some(began);
-            shared.note_manifests();
-            shared.space.look();
+        if checked_at.is_none_or(|at| since(at) >= SPACE_CHECK_INTERVAL) {
+            checked_at = Some(began);
+            shared.record_manifests();
+            shared.space.check();
             shared
                 .metrics
                 .free_bytes
@@ -209,12 +213,19 @@ pub fn keep(shared: &Shared, stop: &AtomicBool) {
         }
         // Wait at least `WATERMARK_INTERVAL`, and until the next space check if the watermark is unchanged.
         while !stop.load(Ordering::Acquire) {
-            let is_old = shared.is_watermark_old.load(Ordering::Acquire);
-            let until = if is_old { WATERMARK_EVERY } else { SPACE_EVERY };
-            let Some(rest) = until.checked_sub(since(began)).filter(|rest| !rest.is_zero()) else {
+            let is_dirty = shared.is_watermark_dirty.load(Ordering::Acquire);
+            let until = if is_dirty {
+                WATERMARK_INTERVAL
+            } else {
+                SPACE_CHECK_INTERVAL
+            };
+            let Some(remaining) = until
+                .checked_sub(since(began))
+                .filter(|remaining| !remaining.is_zero())
+            else {
                 break;
             };
-            thread::park_timeout(rest);
+            thread::park_timeout(remaining);
         }
     }
 }

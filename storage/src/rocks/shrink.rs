@@ -10,27 +10,27 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
-const PIECE_BYTES: u64 = 2 << 20;
+const STEP_BYTES: u64 = 2 << 20;
 
 /// Delay between truncation steps, which lets pending fsyncs proceed.
-const PAUSE: Duration = Duration::from_millis(3);
+const STEP_DELAY: Duration = Duration::from_millis(3);
 
 /// Maximum files held open. Any others are freed at once.
 const MAX_FILES: usize = 8;
 
 /// Open handles of files that are about to be deleted.
 #[derive(Default)]
-pub struct Held(Vec<(PathBuf, File)>);
+pub struct FileShrinker(Vec<(PathBuf, File)>);
 
-impl Held {
+impl FileShrinker {
     /// Opens these files. Any that cannot be opened will be freed at once on deletion.
     pub fn open(&mut self, paths: impl IntoIterator<Item = PathBuf>) {
         let open = |path: PathBuf| {
             let file = File::options().write(true).open(&path).ok()?;
             Some((path, file))
         };
-        let room = MAX_FILES - self.0.len();
-        self.0.extend(paths.into_iter().filter_map(open).take(room));
+        let free_slots = MAX_FILES - self.0.len();
+        self.0.extend(paths.into_iter().filter_map(open).take(free_slots));
     }
 
     /// Truncates the files that have been deleted, and keeps the others: RocksDB delays deleting a file that a flush or reader
@@ -45,15 +45,15 @@ impl Held {
 }
 
 fn shrink(file: &File) -> io::Result<()> {
-    let about = file.metadata()?;
+    let metadata = file.metadata()?;
     // Another hard link, such as a backup, still uses the file.
-    if about.nlink() > 0 {
+    if metadata.nlink() > 0 {
         return Ok(());
     }
-    for pieces in (1..about.len().div_ceil(PIECE_BYTES)).rev() {
-        file.set_len(pieces * PIECE_BYTES)?;
+    for steps in (1..metadata.len().div_ceil(STEP_BYTES)).rev() {
+        file.set_len(steps * STEP_BYTES)?;
         #[expect(clippy::disallowed_methods, reason = "cleaning has a thread of its own")]
-        thread::sleep(PAUSE);
+        thread::sleep(STEP_DELAY);
     }
     Ok(())
 }
@@ -65,27 +65,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_file_without_any_name_is_cut() {
-        let folder = tempfile::tempdir().unwrap();
-        let paths = ["deleted", "kept", "linked"].map(|name| folder.path().join(name));
+    fn only_fully_unlinked_files_are_truncated() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = ["deleted", "kept", "linked"].map(|name| dir.path().join(name));
         let files = paths.each_ref().map(|path| File::create(path).unwrap());
-        let whole = 3 * PIECE_BYTES + 1;
-        files.iter().for_each(|file| file.set_len(whole).unwrap());
+        let full_length = 3 * STEP_BYTES + 1;
+        files.iter().for_each(|file| file.set_len(full_length).unwrap());
         let [deleted, kept, linked] = &paths;
-        fs::hard_link(linked, folder.path().join("backup")).unwrap();
+        fs::hard_link(linked, dir.path().join("backup")).unwrap();
 
-        let mut held = Held::default();
-        held.open(paths.clone());
+        let mut shrinker = FileShrinker::default();
+        shrinker.open(paths.clone());
         fs::remove_file(deleted).unwrap();
         fs::remove_file(linked).unwrap();
-        held.shrink();
+        shrinker.shrink();
 
         let lengths = || files.each_ref().map(|file| file.metadata().unwrap().len());
-        assert_eq!(lengths(), [PIECE_BYTES, whole, whole]);
+        assert_eq!(lengths(), [STEP_BYTES, full_length, full_length]);
 
         fs::remove_file(kept).unwrap();
-        held.shrink();
-        assert_eq!(lengths(), [PIECE_BYTES, PIECE_BYTES, whole]);
-        assert!(held.0.is_empty());
+        shrinker.shrink();
+        assert_eq!(lengths(), [STEP_BYTES, STEP_BYTES, full_length]);
+        assert!(shrinker.0.is_empty());
     }
 }

@@ -6,13 +6,13 @@ use rocksdb::DBRawIterator;
 
 use super::db::{self, LogDb};
 use super::recover::{Recovered, decode};
-use crate::directory::Run;
 use crate::frame::{Frame, key, parse_key};
 use crate::log::{GroupId, StorageError};
+use crate::segment_index::Run;
 
 /// A range of unreadable entries.
 #[derive(Clone, Debug)]
-pub struct Lost {
+pub struct LostEntries {
     pub group: GroupId,
     pub indexes: Range<u64>,
     pub segment: u64,
@@ -23,46 +23,46 @@ pub struct Lost {
 #[derive(Clone, Debug, Default)]
 pub struct Verified {
     pub frames: u64,
-    pub lost: Vec<Lost>,
+    pub lost: Vec<LostEntries>,
 }
 
 /// The scope of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
     /// Runs with unpurged entries. Fully purged runs are read only if no file covers them.
-    Log,
+    Unpurged,
     All,
 }
 
 /// Reads and verifies the frames that the segment index lists.
 pub fn verify(db: &LogDb, recovered: &Recovered, extent: Extent) -> Result<Verified, StorageError> {
     let mut verified = Verified::default();
-    let (hot, cold) = (db.frames(false)?.files()?, db.frames(true)?.files()?);
-    for (group, found) in &recovered.groups {
+    let (hot, cold) = (db.frames(false)?.file_ranges()?, db.frames(true)?.file_ranges()?);
+    for (group, log) in &recovered.groups {
         let is_wanted = |run: &&Run| {
             let files = if run.is_cold() { &cold } else { &hot };
-            extent == Extent::All || run.last >= found.first || !files.may_hold(*group, run)
+            extent == Extent::All || run.last >= log.first || !files.may_hold(*group, run)
         };
-        for run in found.runs.iter().filter(is_wanted) {
+        for run in log.runs.iter().filter(is_wanted) {
             let source = db.frames(run.is_cold())?;
-            let rows = source.rows();
-            Walk {
+            let rows = source.scan();
+            RunVerifier {
                 source: &source,
                 rows,
                 group: *group,
                 run: *run,
-                log_first: found.first,
+                log_first: log.first,
                 verified: &mut verified,
             }
-            .walk();
+            .verify_run();
         }
     }
     Ok(verified)
 }
 
 /// Verifies the frames of one run.
-struct Walk<'a> {
-    source: &'a db::Frames<'a>,
+struct RunVerifier<'a> {
+    source: &'a db::FrameFamily<'a>,
     rows: DBRawIterator<'a>,
     group: GroupId,
     run: Run,
@@ -71,34 +71,34 @@ struct Walk<'a> {
     verified: &'a mut Verified,
 }
 
-impl Walk<'_> {
-    fn walk(mut self) {
+impl RunVerifier<'_> {
+    fn verify_run(mut self) {
         let mut index = self.run.first;
         self.rows.seek_for_prev(key(self.run.segment, self.group, index));
-        if self.is_elsewhere() {
+        if self.is_outside_run() {
             self.rows.seek(key(self.run.segment, self.group, index));
         }
         while index <= self.run.last {
             match self.frame() {
                 Ok(Some(frame)) => {
-                    self.miss(index..frame.first());
+                    self.on_missing(index..frame.first());
                     self.verified.frames += 1;
                     index = frame.next().max(index);
                     self.rows.next();
                 }
-                Ok(None) => return self.miss(index..self.run.last + 1),
+                Ok(None) => return self.on_missing(index..self.run.last + 1),
                 Err(error) => {
                     let next = self.skip(index);
-                    self.lose(index..next, error);
+                    self.record_lost(index..next, error);
                     index = next;
                 }
             }
         }
     }
 
-    fn is_elsewhere(&self) -> bool {
-        let place = self.rows.key().and_then(parse_key);
-        place.is_none_or(|(segment, group, _)| (segment, group) != (self.run.segment, self.group))
+    fn is_outside_run(&self) -> bool {
+        let parsed = self.rows.key().and_then(parse_key);
+        parsed.is_none_or(|(segment, group, _)| (segment, group) != (self.run.segment, self.group))
     }
 
     /// Returns the frame at the iterator's position, or `None` past the end of the run.
@@ -110,7 +110,7 @@ impl Walk<'_> {
                 .map(|()| None)
                 .map_err(|error| self.source.error(&error));
         };
-        if self.is_elsewhere() {
+        if self.is_outside_run() {
             return Ok(None);
         }
         let (_, _, frame) = decode(self.source, key, value)?;
@@ -123,7 +123,7 @@ impl Walk<'_> {
         while self.rows.valid() {
             self.rows.next();
             if let Ok(frame) = self.frame() {
-                return self.begin(frame, index);
+                return self.resume_index(frame, index);
             }
         }
         // An unreadable block invalidates the iterator, so find the next readable frame by exponential and binary search.
@@ -144,33 +144,33 @@ impl Walk<'_> {
             }
         }
         let found = self.seek(good).unwrap_or(None);
-        self.begin(found, index)
+        self.resume_index(found, index)
     }
 
     fn seek(&mut self, index: u64) -> Result<Option<Frame>, StorageError> {
         // Use a new iterator, because the old one may retain its error.
-        self.rows = self.source.rows();
+        self.rows = self.source.scan();
         self.rows.seek(key(self.run.segment, self.group, index));
         self.frame()
     }
 
-    fn begin(&self, frame: Option<Frame>, index: u64) -> u64 {
+    fn resume_index(&self, frame: Option<Frame>, index: u64) -> u64 {
         frame.map_or(self.run.last + 1, |frame| frame.first().max(index + 1))
     }
 
     /// Handles indexes without a frame. Purged ones may have been cleaned away or never restored, so they count as lost only if
     /// the whole run is missing.
-    fn miss(&mut self, mut indexes: Range<u64>) {
+    fn on_missing(&mut self, mut indexes: Range<u64>) {
         if indexes != self.run.range() {
             indexes.start = indexes.start.max(self.log_first);
         }
         if !indexes.is_empty() {
-            self.lose(indexes, self.source.damaged("frames are missing".into()));
+            self.record_lost(indexes, self.source.damaged("frames are missing".into()));
         }
     }
 
-    fn lose(&mut self, indexes: Range<u64>, error: StorageError) {
-        self.verified.lost.push(Lost {
+    fn record_lost(&mut self, indexes: Range<u64>, error: StorageError) {
+        self.verified.lost.push(LostEntries {
             group: self.group,
             indexes,
             segment: self.run.segment,

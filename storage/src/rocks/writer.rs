@@ -9,23 +9,23 @@ use crossbeam::channel::Receiver;
 use rocksdb::WriteBatch;
 
 use super::db;
-use super::draft::Draft;
-use super::error::Failure;
+use super::error::WriteFailure;
+use super::frame_builder::FrameBuilder;
 use super::meta;
 use super::op::Op;
 use super::pace::Pacer;
+use super::retry::WriteRetry;
 use super::shared::Shared;
-use super::wait::Wait;
-use crate::directory::Run;
 use crate::frame;
 use crate::group::Group;
 use crate::log::{Entry, GroupId, Note, StorageError};
+use crate::segment_index::Run;
 
 /// Bytes written between free space checks. Checks are more frequent when space is low.
-const MEASURE_BYTES: u64 = 8 << 20;
+const SPACE_CHECK_BYTES: u64 = 8 << 20;
 
 /// A written append whose entries are still in the in-memory tail.
-struct Kept {
+struct TailChunk {
     group: Arc<Group>,
     last: u64,
     bytes: usize,
@@ -39,10 +39,10 @@ pub struct Writer {
     pub(super) active: u64,
     active_bytes: u64,
     /// Bytes written since the last free space check.
-    unmeasured_bytes: u64,
+    bytes_since_space_check: u64,
     active_groups: BTreeMap<GroupId, Arc<Group>>,
-    kept: VecDeque<Kept>,
-    kept_bytes: usize,
+    tail: VecDeque<TailChunk>,
+    tail_bytes: usize,
     frame: Vec<u8>,
     pacer: Pacer,
 }
@@ -55,10 +55,10 @@ impl Writer {
             ops,
             active,
             active_bytes: 0,
-            unmeasured_bytes: 0,
+            bytes_since_space_check: 0,
             active_groups: BTreeMap::new(),
-            kept: VecDeque::new(),
-            kept_bytes: 0,
+            tail: VecDeque::new(),
+            tail_bytes: 0,
             frame: Vec::new(),
         }
     }
@@ -67,12 +67,12 @@ impl Writer {
     pub fn run(mut self) {
         let mut next = None;
         while let Some(op) = next.take().or_else(|| self.ops.recv().ok()) {
-            let written = match op.is_alone() {
-                true => self.write_alone(op),
+            let written = match op.needs_own_batch() {
+                true => self.write_exclusive(op),
                 false => {
                     let (batch, bytes, following) = self.collect(op);
                     next = following;
-                    self.write_together(batch, bytes)
+                    self.write_batch(batch, bytes)
                 }
             };
             if let Err(error) = written {
@@ -84,18 +84,18 @@ impl Writer {
     /// Collects queued operations into a batch. Returns them, their size, and the following operation if it needs its own batch.
     fn collect(&self, op: Op) -> (Vec<Op>, usize, Option<Op>) {
         let mut bytes = op.bytes();
-        let mut may_wait = op.may_wait();
+        let mut is_deferrable = op.is_deferrable();
         let mut batch = vec![op];
         while bytes < self.shared.options.batch_bytes {
-            let following = match may_wait {
+            let following = match is_deferrable {
                 true => self.ops.recv().ok(),
                 false => self.ops.try_recv().ok(),
             };
             match following {
-                Some(op) if op.is_alone() => return (batch, bytes, Some(op)),
+                Some(op) if op.needs_own_batch() => return (batch, bytes, Some(op)),
                 Some(op) => {
                     bytes += op.bytes();
-                    may_wait &= op.may_wait();
+                    is_deferrable &= op.is_deferrable();
                     batch.push(op);
                 }
                 None => break,
@@ -110,32 +110,32 @@ impl Writer {
         }
     }
 
-    fn write_together(&mut self, ops: Vec<Op>, bytes: usize) -> Result<(), StorageError> {
+    fn write_batch(&mut self, ops: Vec<Op>, bytes: usize) -> Result<(), StorageError> {
         let written = self.persist(|writer, batch| {
             let mut appended = Vec::new();
             writer.build(&ops, batch, &mut appended)?;
             Ok((appended, !batch.is_empty()))
         });
-        let (appended, is_any) = match written {
+        let (appended, wrote_anything) = match written {
             Ok(written) => written,
             Err(error) => {
                 ops.into_iter().for_each(|op| refuse(op, &error));
                 return Err(error);
             }
         };
-        if is_any {
+        if wrote_anything {
             self.shared.metrics.batch_bytes.record(bytes as u64);
             self.shared.metrics.batch_ops.record(ops.len() as u64);
         }
-        self.record(appended);
+        self.record_runs(appended);
         for op in ops {
-            self.finish(op);
+            self.complete(op);
         }
         self.shared.watermark_changed();
         self.evict();
-        self.measure(bytes as u64);
-        let closed = self.shared.closed.load(Ordering::Relaxed);
-        match self.active_bytes >= self.shared.options.closes_at_bytes(closed) {
+        self.check_space_if_due(bytes as u64);
+        let closed = self.shared.closed_segments.load(Ordering::Relaxed);
+        match self.active_bytes >= self.shared.options.segment_limit(closed) {
             true => self.rotate(),
             false => Ok(()),
         }
@@ -148,7 +148,7 @@ impl Writer {
         appended: &mut Vec<(GroupId, Run)>,
     ) -> Result<(), StorageError> {
         let shared = self.shared.clone();
-        let mut open: BTreeMap<GroupId, Draft> = BTreeMap::new();
+        let mut builders: BTreeMap<GroupId, FrameBuilder> = BTreeMap::new();
         let meta = shared.db.family(db::META)?;
         for op in ops {
             match op {
@@ -158,15 +158,15 @@ impl Writer {
                     entries,
                     ..
                 } => {
-                    let open = self.open(&mut open, group);
+                    let builders = self.builder_for(&mut builders, group);
                     for (index, data) in (*first..).zip(entries) {
-                        self.add(open, index, data, batch, appended)?;
+                        self.add(builders, index, data, batch, appended)?;
                     }
                 }
                 Op::Restore { group, entries, .. } => {
-                    let open = self.open(&mut open, group);
+                    let builders = self.builder_for(&mut builders, group);
                     for Entry { index, data } in entries {
-                        self.add(open, *index, data, batch, appended)?;
+                        self.add(builders, *index, data, batch, appended)?;
                     }
                 }
                 Op::Purge {
@@ -187,49 +187,55 @@ impl Writer {
                 Op::Sync { .. } | Op::Truncate { .. } | Op::Reset { .. } | Op::Move { .. } => (),
             }
         }
-        for mut draft in open.into_values() {
-            self.close(&mut draft, batch, appended)?;
+        for mut builder in builders.into_values() {
+            self.finish_frame(&mut builder, batch, appended)?;
         }
         Ok(())
     }
 
-    fn open<'a>(&mut self, open: &'a mut BTreeMap<GroupId, Draft>, group: &Arc<Group>) -> &'a mut Draft {
+    fn builder_for<'a>(
+        &mut self,
+        builders: &'a mut BTreeMap<GroupId, FrameBuilder>,
+        group: &Arc<Group>,
+    ) -> &'a mut FrameBuilder {
         self.active_groups
             .entry(group.id)
             .or_insert_with(|| group.clone());
-        open.entry(group.id).or_insert_with(|| Draft::new(group.id))
+        builders
+            .entry(group.id)
+            .or_insert_with(|| FrameBuilder::new(group.id))
     }
 
     fn add(
         &mut self,
-        draft: &mut Draft,
+        builder: &mut FrameBuilder,
         index: u64,
         data: &Bytes,
         batch: &mut WriteBatch,
         appended: &mut Vec<(GroupId, Run)>,
     ) -> Result<(), StorageError> {
-        if !draft.has_room(index, data.len(), self.shared.options.frame_bytes) {
-            self.close(draft, batch, appended)?;
+        if !builder.fits(index, data.len(), self.shared.options.frame_bytes) {
+            self.finish_frame(builder, batch, appended)?;
         }
-        draft.push(index, data.clone());
+        builder.push(index, data.clone());
         Ok(())
     }
 
-    fn close(
+    fn finish_frame(
         &mut self,
-        draft: &mut Draft,
+        builder: &mut FrameBuilder,
         batch: &mut WriteBatch,
         appended: &mut Vec<(GroupId, Run)>,
     ) -> Result<(), StorageError> {
         let hot = self.shared.db.family(db::HOT)?;
-        if let Some(run) = draft.take(self.active, &mut self.frame) {
+        if let Some(run) = builder.finish(self.active, &mut self.frame) {
             batch.put_cf(
                 hot,
-                frame::key(self.active, draft.group(), run.first),
+                frame::key(self.active, builder.group(), run.first),
                 &self.frame,
             );
             self.active_bytes += run.bytes;
-            appended.push((draft.group(), run));
+            appended.push((builder.group(), run));
         }
         Ok(())
     }
@@ -243,19 +249,21 @@ impl Writer {
         mut build: impl FnMut(&mut Writer, &mut WriteBatch) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         let shared = self.shared.clone();
-        let mut wait = Wait::new(&shared.space);
+        let mut retry = WriteRetry::new(&shared.space);
         loop {
             let mut batch = WriteBatch::default();
             let failure = match build(self, &mut batch) {
                 Ok(built) if batch.is_empty() => return Ok(built),
                 Ok(built) => match self.commit(batch) {
                     Ok(()) => return Ok(built),
-                    Err(error) => Failure::of(shared.db.folder(), &error),
+                    Err(error) => WriteFailure::classify(shared.db.dir(), &error),
                 },
-                Err(error) => Failure::from(error),
+                Err(error) => WriteFailure::from(error),
             };
             // Record the error before returning it, so that callbacks already see the store as read-only.
-            wait.after(failure).inspect_err(|error| shared.found(error))?;
+            retry
+                .back_off(failure)
+                .inspect_err(|error| shared.on_error(error))?;
         }
     }
 
@@ -263,13 +271,13 @@ impl Writer {
         let clock = &self.shared.options.env.clock;
         let start = clock.now_ns();
         self.shared.db.write_synced(batch)?;
-        self.shared.note_synced();
+        self.shared.record_synced();
         let elapsed = clock.now_ns().saturating_sub(start);
         self.shared.metrics.sync_ns.record(elapsed);
         Ok(())
     }
 
-    fn record(&self, appended: Vec<(GroupId, Run)>) {
+    fn record_runs(&self, appended: Vec<(GroupId, Run)>) {
         for (group, run) in appended {
             let Some(group) = self.active_groups.get(&group) else {
                 continue;
@@ -283,7 +291,7 @@ impl Writer {
         }
     }
 
-    pub(super) fn finish(&mut self, op: Op) {
+    pub(super) fn complete(&mut self, op: Op) {
         match op {
             Op::Append {
                 group,
@@ -297,8 +305,8 @@ impl Writer {
                     let mut state = group.lock();
                     state.written = state.written.max(next);
                 }
-                self.kept_bytes += bytes;
-                self.kept.push_back(Kept {
+                self.tail_bytes += bytes;
+                self.tail.push_back(TailChunk {
                     group,
                     last: next - 1,
                     bytes,
@@ -319,33 +327,33 @@ impl Writer {
         }
     }
 
-    fn measure(&mut self, bytes: u64) {
-        self.unmeasured_bytes += bytes;
-        if self.unmeasured_bytes >= MEASURE_BYTES.min(self.shared.space.until_next_look()) {
-            self.unmeasured_bytes = 0;
-            self.shared.space.look();
+    fn check_space_if_due(&mut self, bytes: u64) {
+        self.bytes_since_space_check += bytes;
+        if self.bytes_since_space_check >= SPACE_CHECK_BYTES.min(self.shared.space.bytes_until_next_check()) {
+            self.bytes_since_space_check = 0;
+            self.shared.space.check();
         }
     }
 
     /// Evicts the oldest entries from the in-memory tail until it is within its limit.
     fn evict(&mut self) {
-        while self.kept_bytes > self.shared.options.tail_bytes {
-            let Some(oldest) = self.kept.pop_front() else {
+        while self.tail_bytes > self.shared.options.tail_bytes {
+            let Some(oldest) = self.tail.pop_front() else {
                 break;
             };
-            self.kept_bytes -= oldest.bytes;
+            self.tail_bytes -= oldest.bytes;
             oldest.group.lock().evict(oldest.last);
         }
         self.shared
             .metrics
             .tail_bytes
-            .store(self.kept_bytes as u64, Ordering::Relaxed);
+            .store(self.tail_bytes as u64, Ordering::Relaxed);
     }
 
     /// Closes the active segment: writes its index rows, starts its flush, and begins the next segment.
     fn rotate(&mut self) -> Result<(), StorageError> {
-        self.persist(|writer, batch| writer.put_directory(batch))?;
-        Wait::new(&self.shared.space).for_files()?;
+        self.persist(|writer, batch| writer.put_segment_index(batch))?;
+        WriteRetry::new(&self.shared.space).wait_for_descriptors()?;
         let (db, now_ns) = (&self.shared.db, self.shared.options.env.clock.now_ns());
         if let Some(pace) = self
             .pacer
@@ -365,14 +373,14 @@ impl Writer {
         Ok(())
     }
 
-    fn put_directory(&self, batch: &mut WriteBatch) -> Result<(), StorageError> {
+    fn put_segment_index(&self, batch: &mut WriteBatch) -> Result<(), StorageError> {
         let meta = self.shared.db.family(db::META)?;
         for (id, group) in &self.active_groups {
-            let runs = group.lock().runs.of_segment(self.active);
+            let runs = group.lock().runs.in_segment(self.active);
             if !runs.is_empty() {
                 batch.put_cf(
                     meta,
-                    meta::directory_key(self.active, *id),
+                    meta::segment_index_key(self.active, *id),
                     meta::encode_runs(&runs),
                 );
             }

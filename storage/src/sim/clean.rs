@@ -5,16 +5,19 @@ use bytes::Bytes;
 use super::codec::{CLEANED, Record, STRIPPED};
 use super::group::{Group, Purged};
 use super::log::SimLog;
-use crate::log::{Cleaned, StorageError};
+use crate::log::{CleanStats, StorageError};
 
 impl SimLog {
     pub(super) fn clean_purged(
         &self,
         checkpoint: &mut dyn FnMut() -> Result<(), StorageError>,
-    ) -> Result<Cleaned, StorageError> {
+    ) -> Result<CleanStats, StorageError> {
         let purged: Vec<Purged> = {
             let inner = self.lock();
-            let open = inner.groups.iter().filter(|(_, group)| group.kept.is_some());
+            let open = inner
+                .groups
+                .iter()
+                .filter(|(_, group)| group.durability.is_some());
             let entries = |group: &Group| {
                 group
                     .entries
@@ -30,7 +33,7 @@ impl SimLog {
             })
             .collect()
         };
-        let mut cleaned = Cleaned::default();
+        let mut stats = CleanStats::default();
         let mut records = Vec::new();
         for Purged {
             group,
@@ -47,8 +50,8 @@ impl SimLog {
                 if stripped.as_ref() == Some(&data) {
                     continue;
                 }
-                cleaned.bytes_freed += (data.len() - length) as u64;
-                cleaned.bytes_copied += length as u64;
+                stats.bytes_freed += (data.len() - length) as u64;
+                stats.bytes_copied += length as u64;
                 let kind = if stripped.is_some() { STRIPPED } else { CLEANED };
                 let record = Record {
                     kind,
@@ -60,20 +63,20 @@ impl SimLog {
             }
         }
         if records.is_empty() {
-            return Ok(cleaned);
+            return Ok(stats);
         }
-        cleaned.segments_freed = 1;
+        stats.segments_freed = 1;
         checkpoint()?;
         for (pin, record) in records {
             let id = record.group;
             self.change(id, Box::new(|_| ()), |group| {
                 // Skip the entry if it has been removed, or pinned even briefly, in the meantime.
-                let is_there = group.pins.newest() == pin
+                let is_valid = group.pins.newest() == pin
                     && record.index < group.first
                     && group.entries.contains_key(&record.index);
-                Ok(if is_there { vec![record] } else { Vec::new() })
+                Ok(if is_valid { vec![record] } else { Vec::new() })
             });
         }
-        Ok(cleaned)
+        Ok(stats)
     }
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::log::GroupId;
 
-const HEADER: usize = 8;
-const FIXED: usize = 13;
+const HEADER_BYTES: usize = 8;
+const FIXED_FIELDS_BYTES: usize = 13;
 
 /// One journal record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub const NOTE: u8 = 4;
 pub const STRIPPED: u8 = 5;
 pub const CLEANED: u8 = 6;
 pub const BATCH: u8 = 7;
-pub const UNNOTE: u8 = 8;
+pub const REMOVE_NOTE: u8 = 8;
 pub const RESET: u8 = 9;
 /// A snapshot entry restored below the log's first index.
 pub const RESTORED: u8 = 10;
@@ -58,20 +58,20 @@ pub fn decode(file: Vec<u8>) -> (Vec<Record>, usize) {
 }
 
 fn decode_one(file: &Bytes, at: usize) -> Option<(Record, usize)> {
-    let word = |at: usize| Some(u32::from_le_bytes(file.get(at..at + 4)?.try_into().ok()?));
-    let length = word(at)? as usize;
-    let start = at + HEADER;
+    let read_u32 = |at: usize| Some(u32::from_le_bytes(file.get(at..at + 4)?.try_into().ok()?));
+    let length = read_u32(at)? as usize;
+    let start = at + HEADER_BYTES;
     let body = file.get(start..start.checked_add(length)?)?;
-    if length < FIXED || crc32c::crc32c(body) != word(at + 4)? {
+    if length < FIXED_FIELDS_BYTES || crc32c::crc32c(body) != read_u32(at + 4)? {
         return None;
     }
     let record = Record {
         kind: body[0],
-        group: GroupId(word(start + 1)?),
-        index: u64::from_le_bytes(body[5..FIXED].try_into().ok()?),
-        data: file.slice(start + FIXED..start + length),
+        group: GroupId(read_u32(start + 1)?),
+        index: u64::from_le_bytes(body[5..FIXED_FIELDS_BYTES].try_into().ok()?),
+        data: file.slice(start + FIXED_FIELDS_BYTES..start + length),
     };
-    Some((record, HEADER + length))
+    Some((record, HEADER_BYTES + length))
 }
 
 #[cfg(test)]
@@ -95,7 +95,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_survived(file: Vec<u8>) {
+        fn arbitrary_bytes_do_not_panic(file: Vec<u8>) {
             let _ = decode(file);
         }
     }

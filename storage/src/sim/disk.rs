@@ -20,7 +20,7 @@ struct Inner {
     files: [Content; 3],
     random: u64,
     /// Syncs report success but do nothing.
-    lies: bool,
+    ignores_syncs: bool,
     free_bytes: u64,
 }
 
@@ -37,14 +37,14 @@ impl Disk {
         Disk(Arc::new(Mutex::new(Inner {
             files: Default::default(),
             random,
-            lies: false,
+            ignores_syncs: false,
             free_bytes: u64::MAX,
         })))
     }
 
     /// Makes syncs report success without doing anything, until the next crash.
-    pub fn lie(&self) {
-        self.lock().lies = true;
+    pub fn ignore_syncs(&self) {
+        self.lock().ignores_syncs = true;
     }
 
     pub fn set_free_bytes(&self, bytes: u64) {
@@ -80,11 +80,11 @@ impl Disk {
             }
             content.synced.append(&mut content.unsynced);
         }
-        inner.lies = false;
+        inner.ignores_syncs = false;
     }
 
     /// Flips a bit in a file's synced data.
-    pub fn flip(&self, file: File, offset: usize) {
+    pub fn flip_bit(&self, file: File, offset: usize) {
         let mut inner = self.lock();
         if let Some(byte) = inner.files[file as usize].synced.get_mut(offset) {
             *byte ^= 0x04;
@@ -92,7 +92,7 @@ impl Disk {
     }
 
     /// Truncates a file.
-    pub fn cut(&self, file: File, length: usize) {
+    pub fn truncate(&self, file: File, length: usize) {
         let mut inner = self.lock();
         inner.files[file as usize].unsynced.clear();
         inner.files[file as usize].synced.truncate(length);
@@ -110,7 +110,7 @@ impl Disk {
 
     pub(super) fn sync(&self, file: File) {
         let mut inner = self.lock();
-        if !inner.lies {
+        if !inner.ignores_syncs {
             let content = &mut inner.files[file as usize];
             content.synced.append(&mut content.unsynced);
         }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::codec::{CLEANED, ENTRY, NOTE, PURGE, RESET, RESTORED, Record, STRIPPED, TRUNCATE, UNNOTE};
-use crate::log::{GroupId, Kept, Liveness, Note};
+use super::codec::{CLEANED, ENTRY, NOTE, PURGE, REMOVE_NOTE, RESET, RESTORED, Record, STRIPPED, TRUNCATE};
+use crate::log::{Durability, GroupId, Liveness, Note};
 use crate::pins::Pins;
 
 /// One group's entries, notes and pins.
 #[derive(Default)]
 pub struct Group {
-    pub kept: Option<Kept>,
+    pub durability: Option<Durability>,
     pub first: u64,
     pub next: u64,
     pub written: u64,
@@ -33,7 +33,7 @@ pub struct Purged {
 
 impl Group {
     pub fn is_memory(&self) -> bool {
-        self.kept == Some(Kept::Memory)
+        self.durability == Some(Durability::Memory)
     }
 
     pub fn apply(&mut self, record: Record) {
@@ -59,7 +59,7 @@ impl Group {
                 (self.first, self.next) = (record.index, record.index);
                 self.notes.insert(Note::Purged as u8, record.data);
             }
-            UNNOTE => drop(self.notes.remove(&(record.index as u8))),
+            REMOVE_NOTE => drop(self.notes.remove(&(record.index as u8))),
             NOTE => drop(self.notes.insert(record.index as u8, record.data)),
             _ => (),
         }

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::codec::{self, ENTRY, NOTE, PURGE, RESET, RESTORED, Record, TRUNCATE, UNNOTE};
+use super::codec::{self, ENTRY, NOTE, PURGE, REMOVE_NOTE, RESET, RESTORED, Record, TRUNCATE};
 use super::disk::{Disk, File};
 use super::group::Group;
 use crate::log::{
-    Bounds, Cleaned, Done, Entry, GroupId, Kept, LiveEntries, Liveness, LogStore, Note, StorageError,
+    Bounds, CleanStats, Completion, Durability, Entry, GroupId, LiveEntries, Liveness, LogStore, Note,
+    StorageError,
 };
 use crate::pins::Pin;
 use crate::watermark::{self, Marks};
@@ -26,17 +27,17 @@ pub struct SimLog {
 #[derive(Default)]
 pub(super) struct Inner {
     pub(super) groups: BTreeMap<GroupId, Group>,
-    waiting: Vec<Waiting>,
-    is_held: bool,
-    mark_bytes: u64,
+    pending: Vec<PendingOp>,
+    is_paused: bool,
+    min_free_bytes: u64,
     read_only: Option<StorageError>,
 }
 
 /// A pending completion, and its group's durable index after the sync.
-struct Waiting {
+struct PendingOp {
     group: GroupId,
     written: u64,
-    done: Option<Done>,
+    done: Option<Completion>,
 }
 
 impl SimLog {
@@ -53,7 +54,7 @@ impl SimLog {
             let (_, marks) = watermark::decode(&disk.read(File::Watermark)).ok_or(StorageError::Damaged {
                 file: "watermark".into(),
                 offset: 0,
-                what: "no valid watermark slot".into(),
+                detail: "no valid watermark slot".into(),
             })?;
             marks
         };
@@ -65,7 +66,7 @@ impl SimLog {
             watermark: mark - 1,
         });
         if read_only.is_none() {
-            disk.cut(File::Log, length);
+            disk.truncate(File::Log, length);
         }
         let inner = Inner {
             groups,
@@ -84,36 +85,36 @@ impl SimLog {
     }
 
     /// Stops automatic syncs, so that nothing becomes durable until [`step`](SimLog::step) is called.
-    pub fn hold(&self) {
-        self.lock().is_held = true;
+    pub fn pause_syncs(&self) {
+        self.lock().is_paused = true;
     }
 
     /// Resumes automatic syncs, and syncs all pending operations.
-    pub fn release(&self) {
-        self.lock().is_held = false;
+    pub fn resume_syncs(&self) {
+        self.lock().is_paused = false;
         self.step();
     }
 
     /// Sets the free space below which the log counts as full.
-    pub fn set_mark(&self, bytes: u64) {
-        self.lock().mark_bytes = bytes;
+    pub fn set_min_free(&self, bytes: u64) {
+        self.lock().min_free_bytes = bytes;
     }
 
     /// Syncs and completes all pending operations.
     pub fn step(&self) {
-        let waiting = {
+        let pending = {
             let mut inner = self.lock();
             self.disk.sync(File::Log);
-            let waiting = std::mem::take(&mut inner.waiting);
-            for one in &waiting {
-                if let Some(group) = inner.groups.get_mut(&one.group) {
-                    group.written = one.written;
+            let pending = std::mem::take(&mut inner.pending);
+            for op in &pending {
+                if let Some(group) = inner.groups.get_mut(&op.group) {
+                    group.written = op.written;
                 }
             }
             self.write_watermark(&inner);
-            waiting
+            pending
         };
-        for done in waiting.into_iter().filter_map(|waiting| waiting.done) {
+        for done in pending.into_iter().filter_map(|pending| pending.done) {
             done(Ok(()));
         }
     }
@@ -132,7 +133,7 @@ impl SimLog {
     pub(super) fn change(
         &self,
         id: GroupId,
-        done: Done,
+        done: Completion,
         make: impl FnOnce(&Group) -> Result<Vec<Record>, StorageError>,
     ) {
         let mut inner = self.lock();
@@ -141,7 +142,7 @@ impl SimLog {
             (None, Some(group)) => make(group),
             (None, None) => Err(unknown(id)),
         };
-        let is_held = inner.is_held;
+        let is_paused = inner.is_paused;
         let (records, group) = match (made, inner.groups.get_mut(&id)) {
             (Ok(records), Some(group)) => (records, group),
             (Err(error), _) => {
@@ -164,7 +165,7 @@ impl SimLog {
             drop(inner);
             return done(Ok(()));
         }
-        let (now, later) = if group.kept == Some(Kept::Async) && !bytes.is_empty() && appends {
+        let (now, later) = if group.durability == Some(Durability::Async) && !bytes.is_empty() && appends {
             (Some(done), None)
         } else {
             (None, Some(done))
@@ -176,7 +177,7 @@ impl SimLog {
             self.write_watermark(&inner);
         }
         self.disk.append(File::Log, &bytes);
-        inner.waiting.push(Waiting {
+        inner.pending.push(PendingOp {
             group: id,
             written,
             done: later,
@@ -185,13 +186,13 @@ impl SimLog {
         if let Some(done) = now {
             done(Ok(()));
         }
-        if !is_held {
+        if !is_paused {
             self.step();
         }
     }
 
-    fn with<T>(&self, id: GroupId, look: impl FnOnce(&Group) -> T) -> Option<T> {
-        self.lock().groups.get(&id).map(look)
+    fn with_group<T>(&self, id: GroupId, read: impl FnOnce(&Group) -> T) -> Option<T> {
+        self.lock().groups.get(&id).map(read)
     }
 }
 
@@ -200,13 +201,13 @@ fn unknown(group: GroupId) -> StorageError {
 }
 
 impl LogStore for SimLog {
-    fn open_group(&self, group: GroupId, kept: Kept) -> Result<(), StorageError> {
+    fn open_group(&self, group: GroupId, durability: Durability) -> Result<(), StorageError> {
         let mut inner = self.lock();
         let group = inner.groups.entry(group).or_default();
-        if kept == Kept::Memory {
+        if durability == Durability::Memory {
             *group = Group::default();
         }
-        group.kept = Some(kept);
+        group.durability = Some(durability);
         Ok(())
     }
 
@@ -215,14 +216,14 @@ impl LogStore for SimLog {
         if let Some(reason) = &inner.read_only {
             return Some(StorageError::ReadOnly(reason.to_string()));
         }
-        let (free_bytes, mark_bytes) = (self.disk.free_bytes(), inner.mark_bytes);
-        (free_bytes < mark_bytes).then_some(StorageError::Full {
+        let (free_bytes, min_free_bytes) = (self.disk.free_bytes(), inner.min_free_bytes);
+        (free_bytes < min_free_bytes).then_some(StorageError::Full {
             free_bytes,
-            mark_bytes,
+            min_free_bytes,
         })
     }
 
-    fn append(&self, id: GroupId, entries: Vec<Entry>, done: Done) {
+    fn append(&self, id: GroupId, entries: Vec<Entry>, done: Completion) {
         self.change(id, done, |group| {
             if !(group.next..)
                 .zip(&entries)
@@ -243,7 +244,7 @@ impl LogStore for SimLog {
         });
     }
 
-    fn truncate(&self, group: GroupId, from: u64, done: Done) {
+    fn truncate(&self, group: GroupId, from: u64, done: Completion) {
         let record = Record {
             kind: TRUNCATE,
             group,
@@ -253,7 +254,7 @@ impl LogStore for SimLog {
         self.change(group, done, |_| Ok(vec![record]));
     }
 
-    fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Done) {
+    fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Completion) {
         let record = Record {
             kind: PURGE,
             group,
@@ -263,7 +264,7 @@ impl LogStore for SimLog {
         self.change(group, done, |_| Ok(vec![record]));
     }
 
-    fn set_note(&self, group: GroupId, note: Note, value: Bytes, done: Done) {
+    fn set_note(&self, group: GroupId, note: Note, value: Bytes, done: Completion) {
         let record = Record {
             kind: NOTE,
             group,
@@ -273,9 +274,9 @@ impl LogStore for SimLog {
         self.change(group, done, |_| Ok(vec![record]));
     }
 
-    fn remove_note(&self, group: GroupId, note: Note, done: Done) {
+    fn remove_note(&self, group: GroupId, note: Note, done: Completion) {
         let record = Record {
-            kind: UNNOTE,
+            kind: REMOVE_NOTE,
             group,
             index: note as u64,
             data: Bytes::new(),
@@ -284,12 +285,12 @@ impl LogStore for SimLog {
     }
 
     fn note(&self, group: GroupId, note: Note) -> Result<Option<Bytes>, StorageError> {
-        let value = self.with(group, |group| group.notes.get(&(note as u8)).cloned());
+        let value = self.with_group(group, |group| group.notes.get(&(note as u8)).cloned());
         value.ok_or_else(|| unknown(group))
     }
 
     fn bounds(&self, group: GroupId) -> Bounds {
-        let bounds = self.with(group, |group| Bounds {
+        let bounds = self.with_group(group, |group| Bounds {
             first: group.first,
             next: group.next,
         });
@@ -297,10 +298,10 @@ impl LogStore for SimLog {
     }
 
     fn durable(&self, group: GroupId) -> u64 {
-        self.with(group, |group| group.written).unwrap_or(0)
+        self.with_group(group, |group| group.written).unwrap_or(0)
     }
 
-    fn sync(&self, group: GroupId, done: Done) {
+    fn sync(&self, group: GroupId, done: Completion) {
         self.change(group, done, |_| Ok(Vec::new()));
     }
 
@@ -327,7 +328,7 @@ impl LogStore for SimLog {
 
     fn get(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
         let data = self
-            .with(group, |group| group.entries.get(&index).cloned())
+            .with_group(group, |group| group.entries.get(&index).cloned())
             .flatten();
         data.ok_or(StorageError::Missing {
             group: group.0,
@@ -335,7 +336,7 @@ impl LogStore for SimLog {
         })
     }
 
-    fn reset(&self, group: GroupId, next: u64, note: Bytes, done: Done) {
+    fn reset(&self, group: GroupId, next: u64, note: Bytes, done: Completion) {
         let record = Record {
             kind: RESET,
             group,
@@ -345,7 +346,7 @@ impl LogStore for SimLog {
         self.change(group, done, |_| Ok(vec![record]));
     }
 
-    fn restore(&self, id: GroupId, entries: Vec<Entry>, done: Done) {
+    fn restore(&self, id: GroupId, entries: Vec<Entry>, done: Completion) {
         self.change(id, done, |group| {
             let below = group.entries.range(..group.first).next_back();
             let from = below.map_or(0, |(index, _)| index + 1);
@@ -369,7 +370,7 @@ impl LogStore for SimLog {
     }
 
     fn pin(&self, id: GroupId) -> Result<Pin, StorageError> {
-        let pin = self.with(id, |group| group.pins.take(group.next));
+        let pin = self.with_group(id, |group| group.pins.acquire(group.next));
         pin.ok_or_else(|| unknown(id))
     }
 
@@ -407,11 +408,12 @@ impl LogStore for SimLog {
                 .map(Bytes::len)
                 .sum()
         };
-        self.with(group, bytes).map_or(0, |bytes: usize| bytes as u64)
+        self.with_group(group, bytes)
+            .map_or(0, |bytes: usize| bytes as u64)
     }
 
     fn dead_bytes(&self, group: GroupId, range: Range<u64>) -> u64 {
-        let liveness = self.with(group, |group| group.liveness.clone()).flatten();
+        let liveness = self.with_group(group, |group| group.liveness.clone()).flatten();
         let live = liveness.map_or(0, |liveness| liveness.live_bytes(range.clone()));
         self.bytes(group, range).saturating_sub(live)
     }
@@ -425,7 +427,7 @@ impl LogStore for SimLog {
     fn clean(
         &self,
         checkpoint: &mut dyn FnMut() -> Result<(), StorageError>,
-    ) -> Result<Cleaned, StorageError> {
+    ) -> Result<CleanStats, StorageError> {
         self.clean_purged(checkpoint)
     }
 }

@@ -23,7 +23,7 @@ pub struct SimState {
 impl SimState {
     pub fn open(disk: &Disk) -> SimState {
         let (records, length) = codec::decode(disk.read(File::State));
-        disk.cut(File::State, length);
+        disk.truncate(File::State, length);
         let mut rows = Map::new();
         for record in records {
             decode(&record.data)
@@ -132,7 +132,7 @@ struct SimRows {
 }
 
 impl SimRows {
-    fn go(&mut self, to: Option<Vec<u8>>) -> Result<(), StorageError> {
+    fn move_to(&mut self, to: Option<Vec<u8>>) -> Result<(), StorageError> {
         self.at = to.filter(|key| self.keys.contains(key));
         Ok(())
     }
@@ -149,7 +149,7 @@ impl Rows for SimRows {
             .rows
             .range::<[u8], _>((Bound::Included(key), Bound::Unbounded))
             .next();
-        self.go(to.map(|(key, _)| key.clone()))
+        self.move_to(to.map(|(key, _)| key.clone()))
     }
 
     fn seek_back(&mut self, key: &[u8]) -> Result<(), StorageError> {
@@ -157,7 +157,7 @@ impl Rows for SimRows {
             .rows
             .range::<[u8], _>((Bound::Unbounded, Bound::Included(key)))
             .next_back();
-        self.go(to.map(|(key, _)| key.clone()))
+        self.move_to(to.map(|(key, _)| key.clone()))
     }
 
     fn next(&mut self) -> Result<(), StorageError> {
@@ -166,7 +166,7 @@ impl Rows for SimRows {
             .rows
             .range::<[u8], _>((Bound::Excluded(&at[..]), Bound::Unbounded))
             .next();
-        self.go(to.map(|(key, _)| key.clone()))
+        self.move_to(to.map(|(key, _)| key.clone()))
     }
 
     fn prev(&mut self) -> Result<(), StorageError> {
@@ -175,6 +175,6 @@ impl Rows for SimRows {
             .rows
             .range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&at[..])))
             .next_back();
-        self.go(to.map(|(key, _)| key.clone()))
+        self.move_to(to.map(|(key, _)| key.clone()))
     }
 }

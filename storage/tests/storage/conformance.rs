@@ -2,22 +2,22 @@
 
 use std::path::Path;
 
-use crate::suite::{self, Factory, Opened, WriterGate};
+use crate::suite::{self, Factory, OpenStore, WriterGate};
 use bytes::Bytes;
 use mainstem_storage::sim::{Disk, SimStorage};
-use mainstem_storage::{Kept, Note, Options, Storage};
+use mainstem_storage::{Durability, Note, Options, Storage};
 
 /// A RocksDB store in a temporary directory.
 struct Rocks(tempfile::TempDir);
 
 impl Rocks {
-    fn make() -> Box<dyn Factory> {
+    fn factory() -> Box<dyn Factory> {
         Box::new(Rocks(tempfile::tempdir().unwrap()))
     }
 }
 
 /// Options small enough that the tests reach every limit.
-pub fn small() -> Options {
+pub fn small_options() -> Options {
     Options {
         segment_bytes: 64 << 10,
         // A batch always goes into one segment, so keep it well below the segment size.
@@ -25,31 +25,31 @@ pub fn small() -> Options {
         frame_bytes: 4 << 10,
         tail_bytes: 16 << 10,
         cache_bytes: 32 << 10,
-        mark_bytes: 0,
+        min_free_bytes: 0,
         ballast_bytes: 0,
         ..Options::default()
     }
 }
 
 impl Factory for Rocks {
-    fn open(&mut self) -> Opened {
+    fn open(&mut self) -> OpenStore {
         let gate = WriterGate::default();
         let storage = open(self.0.path(), &gate);
-        Opened {
+        OpenStore {
             log: storage.log.clone(),
             state: storage.state.clone(),
             gate: Box::new(gate),
-            keep: Box::new(storage),
+            _store: Box::new(storage),
         }
     }
 }
 
-fn open(folder: &Path, gate: &WriterGate) -> Storage {
+fn open(dir: &Path, gate: &WriterGate) -> Storage {
     let options = Options {
         env: gate.env(),
-        ..small()
+        ..small_options()
     };
-    let storage = Storage::open(folder, options).unwrap();
+    let storage = Storage::open(dir, options).unwrap();
     assert!(storage.read_only().is_none(), "{:?}", storage.read_only());
     storage
 }
@@ -58,20 +58,20 @@ fn open(folder: &Path, gate: &WriterGate) -> Storage {
 struct Sim(Disk);
 
 impl Sim {
-    fn make() -> Box<dyn Factory> {
+    fn factory() -> Box<dyn Factory> {
         Box::new(Sim(Disk::new(1)))
     }
 }
 
 impl Factory for Sim {
-    fn open(&mut self) -> Opened {
+    fn open(&mut self) -> OpenStore {
         let storage = SimStorage::open(&self.0).unwrap();
         assert!(storage.log.read_only().is_none());
-        Opened {
+        OpenStore {
             log: storage.log.clone(),
             state: storage.state,
             gate: Box::new(storage.log),
-            keep: Box::new(()),
+            _store: Box::new(()),
         }
     }
 }
@@ -83,7 +83,7 @@ macro_rules! conformance {
             $(
                 #[test]
                 fn $test() {
-                    suite::$test(Rocks::make());
+                    suite::$test(Rocks::factory());
                 }
             )*
         }
@@ -92,7 +92,7 @@ macro_rules! conformance {
             $(
                 #[test]
                 fn $test() {
-                    suite::$test(Sim::make());
+                    suite::$test(Sim::factory());
                 }
             )*
         }
@@ -102,49 +102,49 @@ macro_rules! conformance {
 conformance! {
     appends_are_read_back,
     appends_out_of_order_are_refused,
-    who_is_told_may_append_at_once,
-    everything_is_there_after_a_restart,
-    notes_are_kept,
-    a_purge_moves_the_begin_and_keeps_entries_readable,
-    a_purge_beyond_the_end_goes_on_there,
-    a_truncated_end_is_gone_for_good,
-    a_truncation_goes_back_over_segments,
-    groups_are_apart,
+    completion_callback_may_append,
+    entries_survive_a_restart,
+    notes_survive_a_restart,
+    purge_advances_the_start_and_keeps_entries_readable,
+    purge_beyond_the_end_resumes_the_log_there,
+    truncation_survives_a_restart,
+    truncation_can_span_segments,
+    groups_are_independent,
     an_async_group_is_complete_at_once_and_durable_after_sync,
     a_memory_group_is_empty_after_a_restart,
-    cleaning_frees_what_nothing_needs,
-    cleaning_keeps_what_is_needed,
-    cleaning_again_and_again_keeps_what_is_needed,
+    cleaning_frees_dead_entries,
+    cleaning_keeps_live_entries,
+    repeated_cleaning_keeps_live_entries,
     a_memory_group_is_cleaned,
     completions_come_in_order,
-    rows_are_written_and_ranged_over,
+    rows_support_writes_and_range_iteration,
     large_entries_are_kept,
-    what_was_truncated_is_never_read_again,
-    a_frame_read_during_a_truncation_is_not_kept,
-    an_append_that_ends_after_a_truncation_came_before_it,
-    truncations_in_a_row_are_kept_apart,
-    a_reset_begins_the_log_anew,
+    truncated_entries_are_never_read_again,
+    frame_cached_during_a_truncation_is_invalidated,
+    pending_append_does_not_undo_a_later_truncation,
+    concurrent_truncations_apply_in_order,
+    reset_replaces_the_whole_log,
     restored_entries_are_below_the_log,
     restored_entries_are_cleaned_like_purged_ones,
-    live_entries_are_what_can_be_read,
-    what_is_pinned_stays,
-    what_is_restored_under_a_pin_stays,
-    a_pin_that_comes_while_cleaning_holds,
-    a_pin_that_came_and_went_while_cleaning_holds,
-    what_is_below_a_cut_stays_when_the_log_goes_on_behind_a_gap,
-    a_memory_group_goes_on_behind_a_gap,
+    live_entries_matches_get,
+    pinned_entries_survive_cleaning,
+    entries_restored_under_a_pin_survive_cleaning,
+    pin_taken_during_cleaning_is_honored,
+    pin_taken_and_dropped_during_cleaning_is_honored,
+    prefix_survives_an_interrupted_incremental_restore,
+    memory_group_supports_incremental_restore,
     a_memory_group_is_reset_and_restored,
     a_note_is_removed,
-    rows_are_scanned_as_they_were,
+    scan_reads_a_snapshot_of_the_rows,
     rows_of_a_range_are_replaced,
 }
 
 #[test]
-fn a_note_that_may_be_lost_costs_no_sync() {
-    let folder = tempfile::tempdir().unwrap();
+fn deferred_note_needs_no_fsync_of_its_own() {
+    let dir = tempfile::tempdir().unwrap();
     let gate = WriterGate::default();
-    let storage = open(folder.path(), &gate);
-    storage.log.open_group(suite::A, Kept::Synced).unwrap();
+    let storage = open(dir.path(), &gate);
+    storage.log.open_group(suite::A, Durability::Synced).unwrap();
     let syncs = || storage.metrics().sync_ns.count();
     let before = syncs();
     for index in 0..20 {
@@ -158,6 +158,6 @@ fn a_note_that_may_be_lost_costs_no_sync() {
         .log
         .set_note_with_next(suite::A, Note::Committed, last.clone().unwrap());
     drop(storage);
-    let storage = open(folder.path(), &gate);
+    let storage = open(dir.path(), &gate);
     assert_eq!(storage.log.note(suite::A, Note::Committed).unwrap(), last);
 }

@@ -4,10 +4,10 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use mainstem_storage::{Batch, Kept, Note, Options, Storage, StorageError, doctor};
+use mainstem_storage::{Batch, Durability, Note, Options, Storage, StorageError, doctor};
 
 use crate::suite::{A, B, append, check, data, wait};
-use crate::suite::{Needs, check_kept, clean};
+use crate::suite::{LiveSet, check_live, clean};
 
 fn options() -> Options {
     Options {
@@ -15,35 +15,35 @@ fn options() -> Options {
         frame_bytes: 4 << 10,
         tail_bytes: 0,
         cache_bytes: 0,
-        mark_bytes: 0,
+        min_free_bytes: 0,
         ballast_bytes: 0,
         ..Options::default()
     }
 }
 
-fn open(folder: &Path) -> Result<Storage, StorageError> {
-    let storage = Storage::open(folder, options())?;
-    storage.log.open_group(A, Kept::Synced)?;
-    storage.log.open_group(B, Kept::Synced)?;
+fn open(dir: &Path) -> Result<Storage, StorageError> {
+    let storage = Storage::open(dir, options())?;
+    storage.log.open_group(A, Durability::Synced)?;
+    storage.log.open_group(B, Durability::Synced)?;
     Ok(storage)
 }
 
-fn accept_loss(folder: &Path) -> Storage {
+fn accept_loss(dir: &Path) -> Storage {
     let options = Options {
         accept_loss: true,
         ..options()
     };
-    let storage = Storage::open(folder, options).unwrap();
-    storage.log.open_group(A, Kept::Synced).unwrap();
-    storage.log.open_group(B, Kept::Synced).unwrap();
+    let storage = Storage::open(dir, options).unwrap();
+    storage.log.open_group(A, Durability::Synced).unwrap();
+    storage.log.open_group(B, Durability::Synced).unwrap();
     assert!(storage.read_only().is_none());
     storage
 }
 
 /// Creates and closes a store with many segments and some rows.
 fn filled() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let storage = open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let storage = open(dir.path()).unwrap();
     for to in 1..=20 {
         append(&*storage.log, A, to * 100, 200);
         append(&*storage.log, B, to * 10, 200);
@@ -52,20 +52,20 @@ fn filled() -> tempfile::TempDir {
     (0..1000u32).for_each(|n| batch.put(n.to_be_bytes(), vec![7; 100]));
     storage.state.write(batch).unwrap();
     storage.close().unwrap();
-    folder
+    dir
 }
 
-fn files(folder: &Path, is_it: impl Fn(&str) -> bool) -> Vec<PathBuf> {
-    let mut files: Vec<PathBuf> = fs::read_dir(folder)
+fn files(dir: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let mut files: Vec<PathBuf> = fs::read_dir(dir)
         .unwrap()
         .map(|file| file.unwrap().path())
         .collect();
-    files.retain(|path| is_it(path.file_name().unwrap().to_str().unwrap()));
+    files.retain(|path| matches(path.file_name().unwrap().to_str().unwrap()));
     files.sort();
     files
 }
 
-fn flip(file: &Path, offset: u64) {
+fn flip_bit(file: &Path, offset: u64) {
     let file = fs::OpenOptions::new().read(true).write(true).open(file).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
@@ -88,21 +88,21 @@ fn damaged_reads(storage: &Storage) -> usize {
 }
 
 #[test]
-fn a_whole_store_is_whole() {
-    let folder = filled();
-    let report = doctor::check(folder.path(), &options()).unwrap();
-    assert!(report.is_whole(), "{report}");
+fn intact_store_passes_the_doctor() {
+    let dir = filled();
+    let report = doctor::check(dir.path(), &options()).unwrap();
+    assert!(report.is_intact(), "{report}");
     assert!(
         report.frames > 100 && report.rows == 1000 && report.groups == 2,
         "{report}"
     );
-    let storage = open(folder.path()).unwrap();
+    let storage = open(dir.path()).unwrap();
     assert!(matches!(
-        doctor::check(folder.path(), &options()),
+        doctor::check(dir.path(), &options()),
         Err(StorageError::Locked(_))
     ));
     assert!(matches!(
-        Storage::open(folder.path(), options()),
+        Storage::open(dir.path(), options()),
         Err(StorageError::Locked(_))
     ));
     drop(storage);
@@ -110,11 +110,11 @@ fn a_whole_store_is_whole() {
 
 #[test]
 fn a_flipped_byte_in_a_segment_is_never_served() {
-    let folder = filled();
-    let file = files(&folder.path().join("log"), |name| name.ends_with(".sst")).swap_remove(2);
-    flip(&file, 20_000);
-    let report = doctor::check(folder.path(), &options()).unwrap();
-    assert!(!report.is_whole());
+    let dir = filled();
+    let file = files(&dir.path().join("log"), |name| name.ends_with(".sst")).swap_remove(2);
+    flip_bit(&file, 20_000);
+    let report = doctor::check(dir.path(), &options()).unwrap();
+    assert!(!report.is_intact());
     assert!(
         report
             .to_string()
@@ -122,7 +122,7 @@ fn a_flipped_byte_in_a_segment_is_never_served() {
         "{report}"
     );
     assert!(report.to_string().contains("lost: entries"), "{report}");
-    let storage = open(folder.path()).unwrap();
+    let storage = open(dir.path()).unwrap();
     assert!(damaged_reads(&storage) > 0);
     // The store becomes read-only once the corruption is found.
     assert!(matches!(
@@ -132,7 +132,7 @@ fn a_flipped_byte_in_a_segment_is_never_served() {
     assert!(matches!(storage.log.is_full(), Some(StorageError::ReadOnly(_))));
     drop(storage);
 
-    let storage = accept_loss(folder.path());
+    let storage = accept_loss(dir.path());
     let lost = damaged_reads(&storage);
     assert!(lost > 0 && lost < 100, "{lost} {report}");
     assert!(matches!(
@@ -145,18 +145,18 @@ fn a_flipped_byte_in_a_segment_is_never_served() {
     // The corrupt block is still in its file, but must not break snapshots or cleaning.
     let log = &*storage.log;
     wait(|done| log.purge(A, 2010, "p".into(), done)).unwrap();
-    let left = log.live_entries(A, 0..2010, usize::MAX).unwrap().entries;
-    let needed = || left.iter().map(|entry| entry.index).step_by(10);
-    log.set_liveness(A, Needs::new(needed(), 200));
+    let remaining = log.live_entries(A, 0..2010, usize::MAX).unwrap().entries;
+    let needed = || remaining.iter().map(|entry| entry.index).step_by(10);
+    log.set_liveness(A, LiveSet::new(needed(), 200));
     assert!(clean(log).bytes_copied > 0);
-    needed().for_each(|index| check_kept(log, index, 200));
+    needed().for_each(|index| check_live(log, index, 200));
 }
 
 /// Corrupts the first table file: its first data block, then its index and footer.
 #[test]
-fn a_flipped_byte_where_the_entries_begin_is_never_served() {
-    let folder = filled();
-    let files = files(&folder.path().join("log"), |name| name.ends_with(".sst"));
+fn corruption_in_the_first_table_is_never_served() {
+    let dir = filled();
+    let files = files(&dir.path().join("log"), |name| name.ends_with(".sst"));
     let first = files
         .into_iter()
         .find(|file| fs::metadata(file).unwrap().len() > 10_000)
@@ -164,8 +164,8 @@ fn a_flipped_byte_where_the_entries_begin_is_never_served() {
     let end = fs::metadata(&first).unwrap().len();
     let mut opened = 0;
     for at in [100].into_iter().chain((end - 2500..end).step_by(100)) {
-        flip(&first, at);
-        match open(folder.path()) {
+        flip_bit(&first, at);
+        match open(dir.path()) {
             Ok(storage) => {
                 let lost = damaged_reads(&storage);
                 assert!(lost == 0 || storage.read_only().is_some(), "{lost} at {at}");
@@ -173,39 +173,39 @@ fn a_flipped_byte_where_the_entries_begin_is_never_served() {
             }
             Err(error) => assert!(matches!(error, StorageError::Damaged { .. }), "{error}"),
         }
-        flip(&first, at);
+        flip_bit(&first, at);
     }
     assert!(opened > 1);
 }
 
 #[test]
-fn a_flipped_byte_in_the_log_that_was_written_to_is_found() {
-    check_flip_in_written(6_000);
+fn corruption_in_the_wal_is_detected() {
+    check_wal_corruption(6_000);
 }
 
 /// Corrupts the first WAL record, so that every group loses all its entries.
 #[test]
-fn a_log_of_which_nothing_is_left_is_known_to_lack_something() {
-    check_flip_in_written(20);
+fn loss_of_the_whole_wal_is_detected() {
+    check_wal_corruption(20);
 }
 
-fn check_flip_in_written(offset: u64) {
-    let folder = tempfile::tempdir().unwrap();
+fn check_wal_corruption(offset: u64) {
+    let dir = tempfile::tempdir().unwrap();
     let copy = tempfile::tempdir().unwrap();
-    let storage = open(folder.path()).unwrap();
+    let storage = open(dir.path()).unwrap();
     append(&*storage.log, A, 100, 200);
     append(&*storage.log, B, 10, 200);
     // A truncation forces a write of the watermark for all groups.
     wait(|done| storage.log.truncate(B, 9, done)).unwrap();
     // Copy the files of the open store, as a kill would leave them.
-    copy_folder(folder.path(), copy.path());
+    copy_dir(dir.path(), copy.path());
     drop(storage);
     let wal = files(&copy.path().join("log"), |name| name.ends_with(".log"));
     let wal = wal
         .into_iter()
         .max_by_key(|file| fs::metadata(file).unwrap().len())
         .unwrap();
-    flip(&wal, offset);
+    flip_bit(&wal, offset);
     let before = fs::read(&wal).unwrap();
     for _ in 0..2 {
         let storage = open(copy.path()).unwrap();
@@ -229,7 +229,7 @@ fn check_flip_in_written(offset: u64) {
         storage.state.write(Batch::default()).unwrap_err();
     }
     assert_eq!(fs::read(&wal).unwrap(), before);
-    assert!(!doctor::check(copy.path(), &options()).unwrap().is_whole());
+    assert!(!doctor::check(copy.path(), &options()).unwrap().is_intact());
 
     // A repair that is interrupted before `close` does not accept the loss.
     drop(accept_loss(copy.path()));
@@ -247,13 +247,13 @@ fn check_flip_in_written(offset: u64) {
     check(&*storage.log, A, 0..next + 5, 200);
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let target = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             fs::create_dir(&target).unwrap();
-            copy_folder(&entry.path(), &target);
+            copy_dir(&entry.path(), &target);
         } else {
             fs::copy(entry.path(), target).unwrap();
         }
@@ -262,17 +262,17 @@ fn copy_folder(from: &Path, to: &Path) {
 
 /// Deletes, truncates and corrupts each file in turn. Either opening fails, or every read returns correct data or an error.
 #[test]
-fn any_file_may_be_damaged() {
-    let whole = filled();
+fn damage_to_any_file_never_yields_wrong_data() {
+    let intact = filled();
     let all: Vec<PathBuf> = ["log", "cold", "state"]
         .into_iter()
         .flat_map(|name| {
-            files(&whole.path().join(name), |name| {
+            files(&intact.path().join(name), |name| {
                 !name.starts_with("LOG") && name != "LOCK"
             })
         })
-        .chain([whole.path().join("watermark"), whole.path().join("FORMAT")])
-        .map(|path| path.strip_prefix(whole.path()).unwrap().to_owned())
+        .chain([intact.path().join("watermark"), intact.path().join("FORMAT")])
+        .map(|path| path.strip_prefix(intact.path()).unwrap().to_owned())
         .collect();
     assert!(all.len() > 15);
     // Test only a sample of the many table files.
@@ -283,9 +283,9 @@ fn any_file_may_be_damaged() {
     let skipped: Vec<&PathBuf> = segments.step_by(2).collect();
     for path in all.iter().filter(|path| !skipped.contains(path)) {
         for fault in ["gone", "cut", "flipped"] {
-            let folder = tempfile::tempdir().unwrap();
-            copy_folder(whole.path(), folder.path());
-            let file = folder.path().join(path);
+            let dir = tempfile::tempdir().unwrap();
+            copy_dir(intact.path(), dir.path());
+            let file = dir.path().join(path);
             let length = fs::metadata(&file).unwrap().len();
             match fault {
                 "gone" => fs::remove_file(&file).unwrap(),
@@ -295,28 +295,26 @@ fn any_file_may_be_damaged() {
                     .unwrap()
                     .set_len(length / 2)
                     .unwrap(),
-                _ if length > 0 => flip(&file, length / 2),
+                _ if length > 0 => flip_bit(&file, length / 2),
                 _ => continue,
             }
-            let report = doctor::check(folder.path(), &options());
-            match open(folder.path()) {
+            let report = doctor::check(dir.path(), &options());
+            match open(dir.path()) {
                 Ok(storage) => {
                     let lost = damaged_reads(&storage);
-                    let said = report.as_ref().is_ok_and(|report| !report.is_whole());
+                    let reported = report.as_ref().is_ok_and(|report| !report.is_intact());
                     assert!(
-                        lost == 0 || said,
+                        lost == 0 || reported,
                         "{fault} {}: {lost} lost, {report:?}",
                         path.display()
                     );
                 }
-                Err(StorageError::Damaged { file, what, .. }) => {
+                Err(StorageError::Damaged {
+                    file, detail: what, ..
+                }) => {
+                    assert!(file.starts_with(dir.path()), "{fault} {}: {what}", path.display());
                     assert!(
-                        file.starts_with(folder.path()),
-                        "{fault} {}: {what}",
-                        path.display()
-                    );
-                    assert!(
-                        !report.is_ok_and(|report| report.is_whole()),
+                        !report.is_ok_and(|report| report.is_intact()),
                         "{fault} {}",
                         path.display()
                     );
@@ -329,10 +327,10 @@ fn any_file_may_be_damaged() {
 
 #[test]
 fn damage_in_rows_that_is_found_later_makes_the_store_read_only() {
-    let folder = filled();
-    let files = files(&folder.path().join("state"), |name| name.ends_with(".sst"));
-    let storage = open(folder.path()).unwrap();
-    flip(&files[0], 100);
+    let dir = filled();
+    let files = files(&dir.path().join("state"), |name| name.ends_with(".sst"));
+    let storage = open(dir.path()).unwrap();
+    flip_bit(&files[0], 100);
     assert!(storage.read_only().is_none());
     let found = (0..1000u32).find_map(|n| storage.state.get(&n.to_be_bytes()).err());
     assert!(matches!(found, Some(StorageError::Damaged { .. })), "{found:?}");
@@ -342,38 +340,38 @@ fn damage_in_rows_that_is_found_later_makes_the_store_read_only() {
 
 #[test]
 fn a_lost_vote_is_found_although_no_entry_is_missing() {
-    let folder = filled();
-    let storage = open(folder.path()).unwrap();
+    let dir = filled();
+    let storage = open(dir.path()).unwrap();
     wait(|done| storage.log.set_note(A, Note::Vote, "the last vote".into(), done)).unwrap();
     drop(storage);
-    let wal = files(&folder.path().join("log"), |name| name.ends_with(".log"))
+    let wal = files(&dir.path().join("log"), |name| name.ends_with(".log"))
         .pop()
         .unwrap();
     let at = fs::read(&wal)
         .unwrap()
         .windows(13)
         .position(|bytes| bytes == b"the last vote");
-    flip(&wal, at.unwrap() as u64);
-    let report = doctor::check(folder.path(), &options()).unwrap();
+    flip_bit(&wal, at.unwrap() as u64);
+    let report = doctor::check(dir.path(), &options()).unwrap();
     assert!(report.to_string().contains("Raft vote"), "{report}");
-    assert!(open(folder.path()).unwrap().read_only().is_some());
-    accept_loss(folder.path()).close().unwrap();
-    assert!(open(folder.path()).unwrap().read_only().is_none());
+    assert!(open(dir.path()).unwrap().read_only().is_some());
+    accept_loss(dir.path()).close().unwrap();
+    assert!(open(dir.path()).unwrap().read_only().is_none());
 }
 
 #[test]
 fn a_repair_keeps_the_wal_of_a_column_family_whose_only_table_is_lost() {
-    let (folder, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    append(&*open(folder.path()).unwrap().log, A, 20, 200);
-    let storage = open(folder.path()).unwrap();
+    let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    append(&*open(dir.path()).unwrap().log, A, 20, 200);
+    let storage = open(dir.path()).unwrap();
     append(&*storage.log, B, 10, 200);
-    copy_folder(folder.path(), crashed.path());
+    copy_dir(dir.path(), crashed.path());
     let tables = files(&crashed.path().join("log"), |name| name.ends_with(".sst"));
     assert!(!tables.is_empty());
     for lost in tables.chunks(1).chain([&tables[..]]) {
         for fault in ["cut", "gone", "gone with the manifest"] {
             let copy = tempfile::tempdir().unwrap();
-            copy_folder(crashed.path(), copy.path());
+            copy_dir(crashed.path(), copy.path());
             let log = copy.path().join("log");
             for table in lost.iter().map(|table| log.join(table.file_name().unwrap())) {
                 match fault {

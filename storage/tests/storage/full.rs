@@ -8,22 +8,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use mainstem_storage::{Batch, Entry, Kept, Options, Storage, StorageError};
+use mainstem_storage::{Batch, Durability, Entry, Options, Storage, StorageError};
 
 use crate::suite::{A, check, data, wait};
 
 /// A small tmpfs, unmounted on drop.
-struct Small(tempfile::TempDir);
+struct Tmpfs(tempfile::TempDir);
 
-impl Small {
-    fn mount(mb: u64) -> Small {
-        let folder = tempfile::tempdir().unwrap();
+impl Tmpfs {
+    fn mount(mb: u64) -> Tmpfs {
+        let dir = tempfile::tempdir().unwrap();
         let mut mount = Command::new("mount");
         mount
             .args(["-t", "tmpfs", "-o", &format!("size={mb}m"), "tmpfs"])
-            .arg(folder.path());
+            .arg(dir.path());
         assert!(mount.status().unwrap().success());
-        Small(folder)
+        Tmpfs(dir)
     }
 
     fn path(&self) -> &Path {
@@ -31,18 +31,18 @@ impl Small {
     }
 }
 
-impl Drop for Small {
+impl Drop for Tmpfs {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(self.path()).status();
     }
 }
 
-fn options(mark_bytes: u64) -> Options {
+fn options(min_free_bytes: u64) -> Options {
     Options {
         segment_bytes: 4 << 20,
         state_buffer_bytes: 4 << 20,
         batch_bytes: 1 << 20,
-        mark_bytes,
+        min_free_bytes,
         ballast_bytes: 4 << 20,
         ..Options::default()
     }
@@ -50,12 +50,12 @@ fn options(mark_bytes: u64) -> Options {
 
 /// Appends until the store reports that it is full or, without `checks_full`, until an append stalls. Returns the number of
 /// completed appends.
-fn fill(storage: &Storage, asks: bool, len: usize) -> u64 {
+fn fill(storage: &Storage, checks_full: bool, len: usize) -> u64 {
     let done = Arc::new(AtomicU64::new(0));
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         assert!(Instant::now() < deadline, "it never got full");
-        if asks && storage.log.is_full().is_some() {
+        if checks_full && storage.log.is_full().is_some() {
             break;
         }
         let index = storage.log.bounds(A).next;
@@ -73,7 +73,7 @@ fn fill(storage: &Storage, asks: bool, len: usize) -> u64 {
             }),
         );
         while done.load(Ordering::Relaxed) <= index {
-            if !asks && before.elapsed() > Duration::from_secs(2) {
+            if !checks_full && before.elapsed() > Duration::from_secs(2) {
                 return done.load(Ordering::Relaxed);
             }
             std::thread::park_timeout(Duration::from_micros(100));
@@ -82,20 +82,20 @@ fn fill(storage: &Storage, asks: bool, len: usize) -> u64 {
     done.load(Ordering::Relaxed)
 }
 
-fn wait_until(what: &str, is_it: impl Fn() -> bool) {
+fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_it() {
-        assert!(Instant::now() < deadline, "{what}");
+    while !condition() {
+        assert!(Instant::now() < deadline, "{description}");
         std::thread::park_timeout(Duration::from_millis(20));
     }
 }
 
 #[test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-fn below_the_mark_nothing_is_taken_and_it_goes_on_alone() {
-    let disk = Small::mount(96);
+fn store_is_full_below_min_free_and_resumes_automatically() {
+    let disk = Tmpfs::mount(96);
     let storage = Storage::open(disk.path(), options(32 << 20)).unwrap();
-    storage.log.open_group(A, Kept::Synced).unwrap();
+    storage.log.open_group(A, Durability::Synced).unwrap();
     let filler = disk.path().join("filler");
     wait_until("space is known", || storage.metrics().free_bytes > 0);
     let free = storage.metrics().free_bytes;
@@ -118,10 +118,10 @@ fn below_the_mark_nothing_is_taken_and_it_goes_on_alone() {
 
 #[test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-fn a_disk_that_somebody_else_fills_is_survived() {
-    let disk = Small::mount(96);
+fn store_survives_a_disk_filled_by_another_process() {
+    let disk = Tmpfs::mount(96);
     let storage = Storage::open(disk.path(), options(0)).unwrap();
-    storage.log.open_group(A, Kept::Synced).unwrap();
+    storage.log.open_group(A, Durability::Synced).unwrap();
     wait_until("space is known", || storage.metrics().free_bytes > 0);
     let filler = disk.path().join("filler");
     let free = storage.metrics().free_bytes;
@@ -150,7 +150,7 @@ fn a_disk_that_somebody_else_fills_is_survived() {
     storage.close().unwrap();
     let storage = Storage::open(disk.path(), options(0)).unwrap();
     assert!(storage.read_only().is_none());
-    storage.log.open_group(A, Kept::Synced).unwrap();
+    storage.log.open_group(A, Durability::Synced).unwrap();
     check(&*storage.log, A, 0..next + 1, 20_000);
 }
 
@@ -158,14 +158,14 @@ fn a_disk_that_somebody_else_fills_is_survived() {
 #[test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 fn a_truncation_without_room_for_the_watermark_waits() {
-    let disk = Small::mount(96);
+    let disk = Tmpfs::mount(96);
     // Disable the ballast, whose release would end the wait.
     let options = Options {
         ballast_bytes: 0,
         ..options(0)
     };
     let storage = Storage::open(disk.path(), options.clone()).unwrap();
-    storage.log.open_group(A, Kept::Synced).unwrap();
+    storage.log.open_group(A, Durability::Synced).unwrap();
     wait_until("space is known", || storage.metrics().free_bytes > 0);
     for index in 0..10 {
         let entry = Entry {
@@ -175,18 +175,18 @@ fn a_truncation_without_room_for_the_watermark_waits() {
         wait(|done| storage.log.append(A, vec![entry], done)).unwrap();
     }
     // Free the watermark's blocks, to mimic a copy-on-write file system where overwriting needs new space.
-    let cut = || {
+    let free_watermark_blocks = || {
         let watermark = fs::OpenOptions::new()
             .write(true)
             .open(disk.path().join("watermark"));
         watermark.unwrap().set_len(0).unwrap();
     };
-    cut();
+    free_watermark_blocks();
     let filler = disk.path().join("filler");
     let mut file = fs::File::create(&filler).unwrap();
     let fill = |file: &mut fs::File| while file.write(&[1; 4096]).is_ok_and(|length| length > 0) {};
     fill(&mut file);
-    cut();
+    free_watermark_blocks();
     fill(&mut file);
     let is_done = Arc::new(AtomicU64::new(0));
     let counter = is_done.clone();
@@ -212,8 +212,8 @@ fn a_truncation_without_room_for_the_watermark_waits() {
 /// The cleaner flushes the state before it frees anything, so that flush must succeed on a full disk.
 #[test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-fn rows_that_find_no_room_get_the_ballast() {
-    let disk = Small::mount(96);
+fn state_flush_on_a_full_disk_releases_the_ballast() {
+    let disk = Tmpfs::mount(96);
     let options = Options {
         ballast_bytes: 24 << 20,
         ..options(0)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mainstem_storage::sim::{Disk, File, SimStorage};
-use mainstem_storage::{Batch, Done, Entry, GroupId, Kept, LogStore, StateStore, StorageError};
+use mainstem_storage::{Batch, Completion, Durability, Entry, GroupId, LogStore, StateStore, StorageError};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 
@@ -30,11 +30,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     /// After a crash, the log reflects all completed operations and some prefix of the pending ones.
     #[test]
-    fn a_crash_keeps_what_was_durable(seed: u64, steps in steps()) {
+    fn crash_keeps_all_durable_operations(seed: u64, steps in steps()) {
         let disk = Disk::new(seed);
         let mut storage = SimStorage::open(&disk).unwrap();
-        storage.log.open_group(A, Kept::Synced).unwrap();
-        storage.log.hold();
+        storage.log.open_group(A, Durability::Synced).unwrap();
+        storage.log.pause_syncs();
         // `handed` lists the logs that a crash may leave: the durable one and each later version. An entry is represented by the
         // ID of the step that wrote it.
         let durable = Arc::new(Mutex::new(0));
@@ -44,7 +44,7 @@ proptest! {
             let mut now = handed.last().unwrap().clone();
             let next = log.bounds(A).next;
             prop_assert_eq!(now.len() as u64, next);
-            let told = |to: u64| -> Done {
+            let completion = |to: u64| -> Completion {
                 let durable = durable.clone();
                 Box::new(move |result| {
                     result.unwrap();
@@ -55,7 +55,7 @@ proptest! {
                 Step::Append(count) => {
                     let to = next + count as u64;
                     let entry = |index| Entry { index, data: data(GroupId(writer), index, 30) };
-                    log.append(A, (next..to).map(entry).collect(), told(to));
+                    log.append(A, (next..to).map(entry).collect(), completion(to));
                     for _ in 0..count {
                         now.push(writer);
                         handed.push(now.clone());
@@ -63,7 +63,7 @@ proptest! {
                 }
                 Step::Truncate(count) => {
                     let to = next.saturating_sub(count);
-                    log.truncate(A, to, told(to));
+                    log.truncate(A, to, completion(to));
                     now.truncate(to as usize);
                     handed.push(now);
                 }
@@ -78,8 +78,8 @@ proptest! {
                     storage = SimStorage::open(&disk).unwrap();
                     let log = &*storage.log;
                     prop_assert!(log.read_only().is_none());
-                    log.open_group(A, Kept::Synced).unwrap();
-                    log.hold();
+                    log.open_group(A, Durability::Synced).unwrap();
+                    log.pause_syncs();
                     let next = log.bounds(A).next;
                     let is = |writers: &Vec<u32>| {
                         let entry = |(index, writer): (u64, &u32)| {
@@ -98,12 +98,12 @@ proptest! {
     }
 
     #[test]
-    fn the_same_seed_does_the_same(seed: u64) {
+    fn same_seed_gives_the_same_crash(seed: u64) {
         let run = || {
             let disk = Disk::new(seed);
             let storage = SimStorage::open(&disk).unwrap();
-            storage.log.open_group(A, Kept::Synced).unwrap();
-            storage.log.hold();
+            storage.log.open_group(A, Durability::Synced).unwrap();
+            storage.log.pause_syncs();
             storage.log.append(A, vec![Entry { index: 0, data: data(A, 0, 500) }], Box::new(|_| ()));
             disk.crash();
             disk.len(File::Log)
@@ -137,18 +137,18 @@ proptest! {
 }
 
 #[test]
-fn a_disk_that_lies_is_found_out() {
+fn ignored_fsyncs_are_detected() {
     let mut found = 0;
     for seed in 0..20 {
         let disk = Disk::new(seed);
         let storage = SimStorage::open(&disk).unwrap();
-        storage.log.open_group(A, Kept::Synced).unwrap();
+        storage.log.open_group(A, Durability::Synced).unwrap();
         append(&*storage.log, A, 10, 100);
-        disk.lie();
+        disk.ignore_syncs();
         append(&*storage.log, A, 20, 100);
         disk.crash();
         let storage = SimStorage::open(&disk).unwrap();
-        storage.log.open_group(A, Kept::Synced).unwrap();
+        storage.log.open_group(A, Durability::Synced).unwrap();
         let next = storage.log.bounds(A).next;
         check(&*storage.log, A, 0..next, 100);
         assert_eq!(next < 20, storage.log.read_only().is_some());
@@ -161,19 +161,19 @@ fn a_disk_that_lies_is_found_out() {
 }
 
 #[test]
-fn a_flipped_bit_is_found_out() {
+fn flipped_bit_is_detected() {
     let disk = Disk::new(1);
     let storage = SimStorage::open(&disk).unwrap();
-    storage.log.open_group(A, Kept::Synced).unwrap();
+    storage.log.open_group(A, Durability::Synced).unwrap();
     append(&*storage.log, A, 10, 100);
-    disk.flip(File::Log, 500);
+    disk.flip_bit(File::Log, 500);
     let storage = SimStorage::open(&disk).unwrap();
     assert!(matches!(
         storage.log.read_only(),
         Some(StorageError::Truncated { .. })
     ));
     assert!(matches!(storage.log.is_full(), Some(StorageError::ReadOnly(_))));
-    disk.flip(File::Watermark, 10);
+    disk.flip_bit(File::Watermark, 10);
     assert!(matches!(
         SimStorage::open(&disk),
         Err(StorageError::Damaged { .. })
@@ -181,10 +181,10 @@ fn a_flipped_bit_is_found_out() {
 }
 
 #[test]
-fn a_full_disk_is_said() {
+fn full_disk_is_reported() {
     let disk = Disk::new(1);
     let storage = SimStorage::open(&disk).unwrap();
-    storage.log.set_mark(1000);
+    storage.log.set_min_free(1000);
     assert!(storage.log.is_full().is_none());
     disk.set_free_bytes(999);
     let full = storage.log.is_full();
@@ -192,7 +192,7 @@ fn a_full_disk_is_said() {
         full,
         Some(StorageError::Full {
             free_bytes: 999,
-            mark_bytes: 1000
+            min_free_bytes: 1000
         })
     ));
     disk.set_free_bytes(1000);

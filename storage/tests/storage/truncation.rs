@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use mainstem_storage::{Done, Entry, GroupId, Kept, Liveness, LogStore, Options, Storage};
+use mainstem_storage::{Completion, Durability, Entry, GroupId, Liveness, LogStore, Options, Storage};
 use parking_lot::Mutex;
 
 use crate::suite::{A, B, Gate, WriterGate, append, check, wait};
@@ -21,25 +21,25 @@ fn options(gate: &WriterGate) -> Options {
         frame_bytes: 4 << 10,
         tail_bytes: 16 << 10,
         cache_bytes: 32 << 10,
-        mark_bytes: 0,
+        min_free_bytes: 0,
         ballast_bytes: 0,
         env: gate.env(),
         ..Options::default()
     }
 }
 
-fn open(folder: &Path, gate: &WriterGate) -> Storage {
-    let storage = Storage::open(folder, options(gate)).unwrap();
+fn open(dir: &Path, gate: &WriterGate) -> Storage {
+    let storage = Storage::open(dir, options(gate)).unwrap();
     assert!(storage.read_only().is_none(), "{:?}", storage.read_only());
-    storage.log.open_group(A, Kept::Synced).unwrap();
-    storage.log.open_group(B, Kept::Synced).unwrap();
+    storage.log.open_group(A, Durability::Synced).unwrap();
+    storage.log.open_group(B, Durability::Synced).unwrap();
     storage
 }
 
 type Listing = BTreeMap<PathBuf, (u64, Option<SystemTime>)>;
 
-fn list(folder: &Path, into: &mut Listing) {
-    for file in fs::read_dir(folder).unwrap().flatten() {
+fn list(dir: &Path, into: &mut Listing) {
+    for file in fs::read_dir(dir).unwrap().flatten() {
         let path = file.path();
         match file.metadata() {
             Ok(meta) if meta.is_dir() => list(&path, into),
@@ -51,61 +51,61 @@ fn list(folder: &Path, into: &mut Listing) {
 }
 
 /// Copies the data directory, retrying if RocksDB's background threads change it during the copy.
-fn image(folder: &Path) -> tempfile::TempDir {
+fn image(dir: &Path) -> tempfile::TempDir {
     loop {
         let to = tempfile::tempdir().unwrap();
         let (mut before, mut after) = (Listing::new(), Listing::new());
-        list(folder, &mut before);
-        let is_whole = before.keys().all(|path| {
-            let target = to.path().join(path.strip_prefix(folder).unwrap());
+        list(dir, &mut before);
+        let is_complete = before.keys().all(|path| {
+            let target = to.path().join(path.strip_prefix(dir).unwrap());
             fs::create_dir_all(target.parent().unwrap()).unwrap();
             fs::copy(path, target).is_ok()
         });
-        list(folder, &mut after);
+        list(dir, &mut after);
         // Ignore the watermark: it changes constantly, and one of its two slots is always valid.
-        before.remove(&folder.join("watermark"));
-        after.remove(&folder.join("watermark"));
-        if is_whole && before == after {
+        before.remove(&dir.join("watermark"));
+        after.remove(&dir.join("watermark"));
+        if is_complete && before == after {
             return to;
         }
     }
 }
 
-fn files(folder: &Path) -> usize {
+fn count_tables(dir: &Path) -> usize {
     let mut all = Listing::new();
-    list(&folder.join("log"), &mut all);
+    list(&dir.join("log"), &mut all);
     all.keys()
         .filter(|path| path.extension().is_some_and(|end| end == "sst"))
         .count()
 }
 
 #[test]
-fn files_stay_until_nothing_on_disk_names_them() {
-    let folder = tempfile::tempdir().unwrap();
+fn files_are_kept_while_the_durable_index_refers_to_them() {
+    let dir = tempfile::tempdir().unwrap();
     // Opening flushes the recovered WAL, which gives each group its own files.
     for group in [A, B] {
-        let storage = open(folder.path(), &WriterGate::default());
+        let storage = open(dir.path(), &WriterGate::default());
         append(&*storage.log, group, 2000, 200);
     }
     let gate = WriterGate::default();
-    let storage = open(folder.path(), &gate);
+    let storage = open(dir.path(), &gate);
     // Rebind the gate so that it is dropped before the store, which joins its writer.
     let gate = gate;
     let log = &*storage.log;
-    let mut most = files(folder.path());
+    let mut max_files = count_tables(dir.path());
     wait(|done| log.purge(B, 2000, "p".into(), done)).unwrap();
     // Files are deleted only once they have left level 0.
     let deadline = Instant::now() + Duration::from_secs(120);
-    while log.clean(&mut || Ok(())).unwrap().segments_freed > 0 || files(folder.path()) >= most {
-        most = most.max(files(folder.path()));
+    while log.clean(&mut || Ok(())).unwrap().segments_freed > 0 || count_tables(dir.path()) >= max_files {
+        max_files = max_files.max(count_tables(dir.path()));
         assert!(Instant::now() < deadline, "nothing is freed");
         std::thread::yield_now();
     }
     gate.hold();
     log.truncate(A, 10, Box::new(|result| result.unwrap()));
-    gate.reached();
+    gate.wait_blocked();
     log.clean(&mut || Ok(())).unwrap();
-    let image = image(folder.path());
+    let image = image(dir.path());
     let crashed = open(image.path(), &WriterGate::default());
     assert_eq!(crashed.log.bounds(A).next, 2000);
     check(&*crashed.log, A, 0..2000, 200);
@@ -195,58 +195,58 @@ impl Random {
 }
 
 /// A copy of the disk, with the number of operations completed before the copy and the number submitted by its end.
-struct Moment(tempfile::TempDir, usize, usize);
+struct CrashPoint(tempfile::TempDir, usize, usize);
 
 /// Sets a flag when dropped, even on a panic.
-struct Over<'a>(&'a AtomicBool);
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }
 }
 
 /// Runs random operations. Returns a disk image from before and after each write, and the expected log after each operation.
-fn run(seed: u64) -> (Vec<Moment>, Vec<Model>) {
-    let folder = tempfile::tempdir().unwrap();
+fn run(seed: u64) -> (Vec<CrashPoint>, Vec<Model>) {
+    let dir = tempfile::tempdir().unwrap();
     let gate = WriterGate::default();
-    let storage = open(folder.path(), &gate);
+    let storage = open(dir.path(), &gate);
     let log = &*storage.log;
     log.set_liveness(A, Arc::new(KeepAll));
-    let (handed, complete) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-    let moments = Arc::new(Mutex::new(Vec::new()));
-    gate.at_write({
-        let (handed, complete, moments) = (handed.clone(), complete.clone(), moments.clone());
-        let folder = folder.path().to_owned();
+    let (submitted, complete) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let crash_points = Arc::new(Mutex::new(Vec::new()));
+    gate.on_write({
+        let (submitted, complete, crash_points) = (submitted.clone(), complete.clone(), crash_points.clone());
+        let dir = dir.path().to_owned();
         move || {
             let done = complete.load(Ordering::SeqCst);
-            let image = image(&folder);
-            moments
+            let image = image(&dir);
+            crash_points
                 .lock()
-                .push(Moment(image, done, handed.load(Ordering::SeqCst)));
+                .push(CrashPoint(image, done, submitted.load(Ordering::SeqCst)));
         }
     });
     let mut random = Random(seed | 1);
     let mut states = vec![Model::default()];
-    let told = || -> Done {
+    let on_done = || -> Completion {
         let complete = complete.clone();
         Box::new(move |result| {
             result.unwrap();
             complete.fetch_add(1, Ordering::SeqCst);
         })
     };
-    let is_over = AtomicBool::new(false);
+    let is_finished = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let over = Over(&is_over);
+        let finish_guard = SetOnDrop(&is_finished);
         scope.spawn(|| {
-            while !is_over.load(Ordering::SeqCst) {
+            while !is_finished.load(Ordering::SeqCst) {
                 log.clean(&mut || Ok(())).unwrap();
                 std::thread::yield_now();
             }
         });
         for writer in 1..=30 {
             let mut state = states.last().unwrap().clone();
-            handed.fetch_add(1, Ordering::SeqCst);
+            submitted.fetch_add(1, Ordering::SeqCst);
             match random.below(8) {
                 0..4 => {
                     let next = state.next();
@@ -256,12 +256,12 @@ fn run(seed: u64) -> (Vec<Moment>, Vec<Model>) {
                         data: content(writer, index),
                     };
                     state.writers.extend((0..count).map(|_| writer));
-                    log.append(A, (next..next + count).map(entry).collect(), told());
+                    log.append(A, (next..next + count).map(entry).collect(), on_done());
                 }
                 4..6 => {
                     let from = state.first + random.below(state.writers.len() as u64 + 1);
                     state.writers.truncate((from - state.first) as usize);
-                    log.truncate(A, from, told());
+                    log.truncate(A, from, on_done());
                 }
                 6 if writer % 3 == 0 => {
                     let next = (state.next() + random.below(50)).saturating_sub(20);
@@ -269,7 +269,7 @@ fn run(seed: u64) -> (Vec<Moment>, Vec<Model>) {
                         first: next,
                         ..Model::default()
                     };
-                    log.reset(A, next, "r".into(), told());
+                    log.reset(A, next, "r".into(), on_done());
                 }
                 6 => {
                     let from = state.below.last_key_value().map_or(0, |(index, _)| index + 1);
@@ -280,7 +280,7 @@ fn run(seed: u64) -> (Vec<Moment>, Vec<Model>) {
                     };
                     let entries: Vec<Entry> = indexes.clone().map(entry).collect();
                     state.below.extend(indexes.map(|index| (index, writer)));
-                    log.restore(A, entries, told());
+                    log.restore(A, entries, on_done());
                     // Restored entries are readable only once the operation completes.
                     wait(|done| log.sync(A, done)).unwrap();
                 }
@@ -289,7 +289,7 @@ fn run(seed: u64) -> (Vec<Moment>, Vec<Model>) {
                     let purged: Vec<u64> = state.writers.drain(..count as usize).collect();
                     state.below.extend((state.first..).zip(purged));
                     state.first += count;
-                    log.purge(A, state.first, "p".into(), told());
+                    log.purge(A, state.first, "p".into(), on_done());
                 }
             }
             states.push(state);
@@ -300,25 +300,25 @@ fn run(seed: u64) -> (Vec<Moment>, Vec<Model>) {
             assert_eq!(Model::read(log, A), *states.last().unwrap());
         }
         wait(|done| log.sync(A, done)).unwrap();
-        drop(over);
+        drop(finish_guard);
     });
     drop(storage);
-    let moments = std::mem::take(&mut *moments.lock());
-    (moments, states)
+    let crash_points = std::mem::take(&mut *crash_points.lock());
+    (crash_points, states)
 }
 
 #[test]
-fn a_crash_leaves_a_log_as_it_was_after_some_operation() {
+fn crash_keeps_a_prefix_of_the_operations() {
     for seed in [3, 1234] {
-        let (moments, states) = run(seed);
-        assert!(moments.len() > 20);
-        for (at, Moment(image, complete, handed)) in moments.into_iter().enumerate() {
+        let (crash_points, states) = run(seed);
+        assert!(crash_points.len() > 20);
+        for (at, CrashPoint(image, complete, submitted)) in crash_points.into_iter().enumerate() {
             let storage = open(image.path(), &WriterGate::default());
             let found = Model::read(&*storage.log, A);
             assert!(
-                states[complete..=handed].contains(&found),
-                "seed {seed}, moment {at}, after {complete} to {handed} operations: {found:?} is none of {:#?}",
-                &states[complete..=handed]
+                states[complete..=submitted].contains(&found),
+                "seed {seed}, moment {at}, after {complete} to {submitted} operations: {found:?} is none of {:#?}",
+                &states[complete..=submitted]
             );
             // The recovered log accepts new appends.
             let next = found.next();

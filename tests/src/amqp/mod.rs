@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 pub use self::event::{Delivery, Event};
 use self::event::{read_short, read_tag};
-use crate::server::PATIENCE;
+use crate::server::WAIT_TIMEOUT;
 
 /// Class ID and method ID.
 type MethodId = (u16, u16);
@@ -60,18 +60,18 @@ pub fn address(server: &crate::server::Server) -> Result<SocketAddr> {
     server.address("amqp")
 }
 
-pub(crate) fn short(out: &mut Vec<u8>, text: &str) {
+pub(crate) fn write_short_string(out: &mut Vec<u8>, text: &str) {
     out.push(text.len() as u8);
     out.extend(text.as_bytes());
 }
 
-pub(crate) fn long(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn write_long_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend((bytes.len() as u32).to_be_bytes());
     out.extend(bytes);
 }
 
 /// An empty field table.
-const EMPTY: [u8; 4] = [0; 4];
+const EMPTY_TABLE: [u8; 4] = [0; 4];
 
 impl Client {
     /// Connects and logs in as `guest`, which has full access if no users are configured.
@@ -97,38 +97,38 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             events: VecDeque::new(),
         };
         client.stream.write_all(b"AMQP\0\0\x09\x01").await?;
-        client.answer((10, 10)).await?;
+        client.await_response((10, 10)).await?;
         // Advertise the `connection.blocked` capability.
-        let mut knows = Vec::new();
-        short(&mut knows, "connection.blocked");
-        knows.extend(b"t\x01");
+        let mut capability_fields = Vec::new();
+        write_short_string(&mut capability_fields, "connection.blocked");
+        capability_fields.extend(b"t\x01");
         let mut capabilities = Vec::new();
-        short(&mut capabilities, "capabilities");
+        write_short_string(&mut capabilities, "capabilities");
         capabilities.push(b'F');
-        long(&mut capabilities, &knows);
+        write_long_string(&mut capabilities, &capability_fields);
         let mut start = Vec::new();
-        long(&mut start, &capabilities);
+        write_long_string(&mut start, &capabilities);
         match login {
             Login::Plain(name, password) => {
-                short(&mut start, "PLAIN");
-                long(&mut start, format!("\0{name}\0{password}").as_bytes());
+                write_short_string(&mut start, "PLAIN");
+                write_long_string(&mut start, format!("\0{name}\0{password}").as_bytes());
             }
             Login::External => {
-                short(&mut start, "EXTERNAL");
-                long(&mut start, b"");
+                write_short_string(&mut start, "EXTERNAL");
+                write_long_string(&mut start, b"");
             }
         }
-        short(&mut start, "en_US");
-        client.say(0, (10, 11), &start).await?;
-        client.answer((10, 30)).await?;
-        client.say(0, (10, 31), b"\0\x01\0\x02\0\0\0\0").await?;
-        client.say(0, (10, 40), b"\x01/\0\0").await?;
-        client.answer((10, 41)).await?;
+        write_short_string(&mut start, "en_US");
+        client.send_method(0, (10, 11), &start).await?;
+        client.await_response((10, 30)).await?;
+        client.send_method(0, (10, 31), b"\0\x01\0\x02\0\0\0\0").await?;
+        client.send_method(0, (10, 40), b"\x01/\0\0").await?;
+        client.await_response((10, 41)).await?;
         client.call((20, 10), b"\0", (20, 11)).await?;
         Ok(client)
     }
 
-    async fn say(&mut self, channel: u16, (class, method): MethodId, arguments: &[u8]) -> Result<()> {
+    async fn send_method(&mut self, channel: u16, (class, method): MethodId, arguments: &[u8]) -> Result<()> {
         let id = [class.to_be_bytes(), method.to_be_bytes()].concat();
         self.frame(1, channel, &[&id, arguments].concat()).await
     }
@@ -136,7 +136,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     async fn frame(&mut self, kind: u8, channel: u16, payload: &[u8]) -> Result<()> {
         let mut frame = vec![kind];
         frame.extend(channel.to_be_bytes());
-        long(&mut frame, payload);
+        write_long_string(&mut frame, payload);
         frame.push(END);
         Ok(self.stream.write_all(&frame).await?)
     }
@@ -146,13 +146,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         &mut self,
         method: MethodId,
         arguments: &[u8],
-        answer: MethodId,
+        response: MethodId,
     ) -> Result<Vec<u8>> {
-        self.say(CHANNEL, method, arguments).await?;
-        self.answer(answer).await
+        self.send_method(CHANNEL, method, arguments).await?;
+        self.await_response(response).await
     }
 
-    async fn answer(&mut self, wanted: MethodId) -> Result<Vec<u8>> {
+    async fn await_response(&mut self, wanted: MethodId) -> Result<Vec<u8>> {
         loop {
             let (id, arguments) = self.method().await?;
             if id == wanted {
@@ -189,7 +189,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
                     return Ok((kind, frame[HEAD_BYTES..end].to_vec()));
                 }
             }
-            let read = timeout(PATIENCE, self.stream.read_buf(&mut self.input)).await;
+            let read = timeout(WAIT_TIMEOUT, self.stream.read_buf(&mut self.input)).await;
             ensure!(
                 read.context("the broker says nothing")?? > 0,
                 "the connection has ended"
@@ -258,7 +258,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     /// Number of buffered events that [`next`](Self::next) has not returned yet.
     #[must_use]
-    pub fn waiting(&self) -> usize {
+    pub fn buffered_events(&self) -> usize {
         self.events.len()
     }
 
@@ -306,9 +306,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         let mut bind = vec![0, 0];
         [queue, "amq.direct", key]
             .into_iter()
-            .for_each(|text| short(&mut bind, text));
+            .for_each(|text| write_short_string(&mut bind, text));
         bind.push(0);
-        bind.extend(EMPTY);
+        bind.extend(EMPTY_TABLE);
         self.call((50, 20), &bind, (50, 21)).await.map(drop)
     }
 
@@ -319,19 +319,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     pub async fn declare_with(&mut self, queue: &str, arguments: &[(&str, &str)]) -> Result<u32> {
         let mut table = Vec::new();
         for (name, value) in arguments {
-            short(&mut table, name);
+            write_short_string(&mut table, name);
             if let Ok(number) = value.parse::<i32>() {
                 table.push(b'I');
                 table.extend(number.to_be_bytes());
             } else {
                 table.push(b'S');
-                long(&mut table, value.as_bytes());
+                write_long_string(&mut table, value.as_bytes());
             }
         }
         let mut declare = vec![0, 0];
-        short(&mut declare, queue);
+        write_short_string(&mut declare, queue);
         declare.push(0b10);
-        long(&mut declare, &table);
+        write_long_string(&mut declare, &table);
         let declared = self.call((50, 10), &declare, (50, 11)).await?;
         let (_, counts) = read_short(&declared)?;
         let count = counts.first_chunk().context("a count")?;
@@ -351,14 +351,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// # Errors
     /// The connection has ended.
     pub async fn publish(&mut self, queue: &str, body: &str) -> Result<()> {
-        self.publish_by("", queue, body).await
+        self.publish_to_exchange("", queue, body).await
     }
 
     /// Like [`publish`](Self::publish), to an exchange.
     ///
     /// # Errors
     /// The connection has ended.
-    pub async fn publish_by(&mut self, exchange: &str, key: &str, body: &str) -> Result<()> {
+    pub async fn publish_to_exchange(&mut self, exchange: &str, key: &str, body: &str) -> Result<()> {
         // Delivery mode 2 (persistent).
         self.publish_with(exchange, key, b"\x10\0\x02", body).await
     }
@@ -375,10 +375,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         body: &str,
     ) -> Result<()> {
         let mut publish = vec![0, 0];
-        short(&mut publish, exchange);
-        short(&mut publish, key);
+        write_short_string(&mut publish, exchange);
+        write_short_string(&mut publish, key);
         publish.push(self.mandatory.into());
-        self.say(CHANNEL, (60, 40), &publish).await?;
+        self.send_method(CHANNEL, (60, 40), &publish).await?;
         let mut header = b"\0\x3c\0\0".to_vec();
         header.extend((body.len() as u64).to_be_bytes());
         header.extend(properties);
@@ -409,10 +409,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         let qos = [&[0; 4][..], &prefetch.to_be_bytes(), &[0]].concat();
         self.call((60, 10), &qos, (60, 11)).await?;
         let mut consume = vec![0, 0];
-        short(&mut consume, queue);
-        short(&mut consume, "c");
+        write_short_string(&mut consume, queue);
+        write_short_string(&mut consume, "c");
         consume.push(0);
-        consume.extend(EMPTY);
+        consume.extend(EMPTY_TABLE);
         self.call((60, 20), &consume, (60, 21)).await.map(drop)
     }
 
@@ -422,7 +422,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// The connection has ended.
     pub async fn ack(&mut self, tag: u64, multiple: bool) -> Result<()> {
         let ack = [&tag.to_be_bytes()[..], &[multiple.into()]].concat();
-        self.say(CHANNEL, ACK, &ack).await
+        self.send_method(CHANNEL, ACK, &ack).await
     }
 
     /// Sends `tx.select`: from now on, acknowledgements take effect at the next [`commit`](Client::commit).

@@ -7,7 +7,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 use mainstem_tests::golden::library::Library;
 use mainstem_tests::golden::record;
-use mainstem_tests::golden::replay::{self, Subject};
+use mainstem_tests::golden::replay::{self, ReplayTarget};
 
 #[derive(Parser)]
 #[command(about)]
@@ -15,7 +15,7 @@ struct Arguments {
     #[command(subcommand)]
     command: Command,
     /// The folder of the transcripts.
-    #[arg(long, global = true, default_value_os_t = Library::folder())]
+    #[arg(long, global = true, default_value_os_t = Library::default_dir())]
     folder: PathBuf,
     /// Only scenarios whose `file: name` contains this.
     #[arg(long, global = true, default_value = "")]
@@ -46,9 +46,9 @@ fn main() -> Result<ExitCode> {
         Command::Record { server } => record::record(&library, &server).map(|()| ExitCode::SUCCESS),
         Command::Replay { server, reference } => {
             let subject = if reference {
-                Subject::Reference
+                ReplayTarget::Reference
             } else {
-                Subject::Broker
+                ReplayTarget::Broker
             };
             let report = replay::replay(&library, &server, subject);
             println!("{report}");

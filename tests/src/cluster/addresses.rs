@@ -13,10 +13,10 @@ impl Cluster {
     ///
     /// # Errors
     /// A node fails to start or is not ready within [`WAIT_TIMEOUT`](crate::server::WAIT_TIMEOUT); the error includes all logs.
-    pub async fn start_anywhere(count: usize, host: &str) -> Result<Self> {
+    pub async fn start_on_all_interfaces(count: usize, host: &str) -> Result<Self> {
         let ports = free_ports(count)?;
         let routes = ports.iter().map(|port| route(host, *port)).collect();
-        let mut cluster = Self::of(&binaries::broker()?, routes, "host: \"0.0.0.0\"", "");
+        let mut cluster = Self::empty(&binaries::broker()?, routes, "host: \"0.0.0.0\"", "");
         for port in ports {
             cluster.add_at(port, "")?;
         }
@@ -28,9 +28,9 @@ impl Cluster {
     ///
     /// # Errors
     /// A node fails to start; the error includes its log.
-    pub fn start_from_one(count: usize, config: &str) -> Result<Self> {
+    pub fn start_from_seed(count: usize, config: &str) -> Result<Self> {
         let ports = free_ports(1)?;
-        let mut cluster = Self::of(&binaries::broker()?, Vec::new(), "", config);
+        let mut cluster = Self::empty(&binaries::broker()?, Vec::new(), "", config);
         cluster.add_at(ports[0], config)?;
         cluster.routes = routes(&ports);
         for _ in 1..count {
@@ -42,7 +42,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The node fails to start; the error includes its log.
-    pub fn add_inside(&mut self, block: &str) -> Result<usize> {
+    pub fn add_with_cluster_block(&mut self, block: &str) -> Result<usize> {
         let number = self.nodes.len();
         let port = *free_ports(1)?.first().context("a port")?;
         let config = node_config(number, port, &self.routes, block, &self.config);

@@ -26,7 +26,7 @@ impl Cluster {
             .map(|port| Link::open(*port))
             .collect::<Result<Vec<_>, _>>()?;
         let proxies: Vec<u16> = links.iter().map(|link| link.address.port()).collect();
-        let mut cluster = Self::of(&binaries::broker()?, routes(&proxies), "", "");
+        let mut cluster = Self::empty(&binaries::broker()?, routes(&proxies), "", "");
         for (port, link) in ports.into_iter().zip(&links) {
             cluster.block = format!("advertise: \"{}\"", link.address);
             cluster.add_at(port, "max_payload: 16MB")?;
@@ -34,7 +34,7 @@ impl Cluster {
         let cluster = cluster.become_ready().await?;
         test(&cluster, &links)
             .await
-            .map_err(|error| cluster.explain(error))
+            .map_err(|error| cluster.attach_logs(error))
     }
 
     /// Like [`Cluster::run`], with a file system of `mib` MiB for each node.
@@ -46,20 +46,20 @@ impl Cluster {
         test: impl AsyncFnOnce(&mut Self, &[Mount]) -> Result<()>,
     ) -> Result<()> {
         let ports = free_ports(3)?;
-        let mut cluster = Self::of(&binaries::broker()?, routes(&ports), "", "");
+        let mut cluster = Self::empty(&binaries::broker()?, routes(&ports), "", "");
         let mut disks = Vec::new();
         for (number, port) in ports.into_iter().enumerate() {
             let launch = Launch::jetstream(
                 &cluster.program,
                 &node_config(number, port, &cluster.routes, "", ""),
             )?;
-            disks.push(Mount::new(launch.folder(), mib)?);
+            disks.push(Mount::new(launch.dir(), mib)?);
             cluster.nodes.push(Node::new(launch.start()?, port));
         }
         cluster = cluster.become_ready().await?;
         test(&mut cluster, &disks)
             .await
-            .map_err(|error| cluster.explain(error))
+            .map_err(|error| cluster.attach_logs(error))
     }
 
     /// Waits until a stream has a leader and two current followers. Returns their node indexes, leader first.
@@ -69,7 +69,9 @@ impl Cluster {
     pub async fn await_replicas(&self, stream: &str) -> Result<[usize; 3]> {
         until("three replicas are current", async || {
             let mut api = Api::open(self.node(0)).await?;
-            let info = api.done(&format!("STREAM.INFO.{stream}"), &Value::Null).await?;
+            let info = api
+                .call_ok(&format!("STREAM.INFO.{stream}"), &Value::Null)
+                .await?;
             let group = &info["cluster"];
             ensure!((0..2).all(|n| group["replicas"][n]["current"] == true), "{group}");
             let leader = (0..3)
@@ -85,17 +87,17 @@ impl Cluster {
     ///
     /// # Errors
     /// The wait times out.
-    pub async fn await_settled(&self, stream: &str) -> Result<[usize; 3]> {
+    pub async fn await_preferred_leader(&self, stream: &str) -> Result<[usize; 3]> {
         let mut by_id = Vec::new();
         for node in 0..3 {
-            let identity = std::fs::read(self.node(node).folder().join("store/jetstream/node"))?;
+            let identity = std::fs::read(self.node(node).dir().join("store/jetstream/node"))?;
             by_id.push((u64::from_le_bytes(identity[8..16].try_into()?), node));
         }
         by_id.sort_unstable();
         until("the preferred node leads", async || {
             let info = Api::open(self.node(0))
                 .await?
-                .done(&format!("STREAM.INFO.{stream}"), &Value::Null)
+                .call_ok(&format!("STREAM.INFO.{stream}"), &Value::Null)
                 .await?;
             let name = info["cluster"]["raft_group"].as_str().context("no group")?;
             let group: usize = name.trim_start_matches("R3F-").parse()?;

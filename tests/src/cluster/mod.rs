@@ -1,7 +1,7 @@
 //! Clusters of broker processes that tests can start, kill, pause and restart.
 
 mod addresses;
-mod guest;
+mod client_only;
 mod limited;
 mod node;
 mod ports;
@@ -15,18 +15,18 @@ use anyhow::{Context, Error, Result, bail, ensure};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use self::node::{Node, alone_config, node_config, route, start_node};
+use self::node::{Node, node_config, route, standalone_config, start_node};
 pub use self::ports::{free_base, free_ports};
 use crate::binaries;
 use crate::jetstream::Api;
-use crate::server::{PATIENCE, Server, Signal};
-use crate::watch::{self, ASK_INTERVAL};
+use crate::server::{Server, Signal, WAIT_TIMEOUT};
+use crate::watch::{self, POLL_INTERVAL};
 
 /// Time to wait for a response before retrying the request.
-const ANSWER: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns how many of `count` nodes may be down without losing the quorum.
-fn may_miss(count: usize) -> usize {
+fn tolerated_failures(count: usize) -> usize {
     count.saturating_sub(1) / 2
 }
 
@@ -65,8 +65,8 @@ impl Cluster {
     ///
     /// # Errors
     /// A node fails to start or is not ready within [`WAIT_TIMEOUT`]; the error includes all logs.
-    pub async fn start_of(program: &Path, count: usize, config: &str) -> Result<Self> {
-        let cluster = Self::spawn_of(program, "", &vec![config; count])?;
+    pub async fn start_binary(program: &Path, count: usize, config: &str) -> Result<Self> {
+        let cluster = Self::spawn_binary(program, "", &vec![config; count])?;
         cluster.become_ready().await
     }
 
@@ -74,32 +74,32 @@ impl Cluster {
     ///
     /// # Errors
     /// A node fails to start or is not ready within [`WAIT_TIMEOUT`]; the error includes all logs.
-    pub async fn start_inside(count: usize, block: &str) -> Result<Self> {
+    pub async fn start_with_cluster_block(count: usize, block: &str) -> Result<Self> {
         Self::spawn(count, block, "")?.become_ready().await
     }
 
     async fn become_ready(mut self) -> Result<Self> {
         let ready = async {
             self.await_ready().await?;
-            self.await_votes().await
+            self.await_voters().await
         };
         match ready.await {
             Ok(()) => Ok(self),
-            Err(error) => Err(self.explain(error)),
+            Err(error) => Err(self.attach_logs(error)),
         }
     }
 
     /// Waits until the metadata group has its full number of voters, so that it tolerates a node failure. A new cluster promotes
     /// its voters one at a time.
-    async fn await_votes(&self) -> Result<()> {
+    async fn await_voters(&self) -> Result<()> {
         let wanted = match self.len() {
             0..3 => 1,
             3 | 4 => 3,
             _ => 5,
         };
-        let has_votes = |raftz: &Value| raftz["$SYS"]["_meta_"]["size"].as_u64() >= Some(wanted);
+        let has_voters = |raftz: &Value| raftz["$SYS"]["_meta_"]["size"].as_u64() >= Some(wanted);
         for node in &self.nodes {
-            watch::until(&node.server, "/raftz", has_votes).await?;
+            watch::until(&node.server, "/raftz", has_voters).await?;
         }
         Ok(())
     }
@@ -118,20 +118,20 @@ impl Cluster {
     /// # Errors
     /// A node fails to start; the error includes its log.
     pub fn spawn_each(block: &str, configs: &[impl AsRef<str>]) -> Result<Self> {
-        Self::spawn_of(&binaries::broker()?, block, configs)
+        Self::spawn_binary(&binaries::broker()?, block, configs)
     }
 
-    fn spawn_of(program: &Path, block: &str, configs: &[impl AsRef<str>]) -> Result<Self> {
+    fn spawn_binary(program: &Path, block: &str, configs: &[impl AsRef<str>]) -> Result<Self> {
         let ports = free_ports(configs.len())?;
         let config = configs.first().map_or("", AsRef::as_ref);
-        let mut cluster = Self::of(program, routes(&ports), block, config);
+        let mut cluster = Self::empty(program, routes(&ports), block, config);
         for (port, config) in ports.into_iter().zip(configs) {
             cluster.add_at(port, config.as_ref())?;
         }
         Ok(cluster)
     }
 
-    fn of(program: &Path, routes: Vec<String>, block: &str, config: &str) -> Self {
+    fn empty(program: &Path, routes: Vec<String>, block: &str, config: &str) -> Self {
         Self {
             program: program.to_owned(),
             nodes: Vec::new(),
@@ -163,8 +163,8 @@ impl Cluster {
     ///
     /// # Errors
     /// The node fails to start.
-    pub fn alone() -> Result<Server> {
-        start_node(&binaries::broker()?, &alone_config(0))
+    pub fn start_standalone() -> Result<Server> {
+        start_node(&binaries::broker()?, &standalone_config(0))
     }
 
     /// Restarts standalone nodes as cluster members, and adds empty nodes until there are `count`. Returns once all accept
@@ -172,13 +172,13 @@ impl Cluster {
     ///
     /// # Errors
     /// A node fails to stop or start; the error includes its log.
-    pub fn grow(alone: Vec<Server>, count: usize) -> Result<Self> {
+    pub fn grow(standalone: Vec<Server>, count: usize) -> Result<Self> {
         let ports = free_ports(count)?;
-        let mut cluster = Self::of(&binaries::broker()?, routes(&ports), "", "");
-        for (number, mut server) in alone.into_iter().enumerate() {
+        let mut cluster = Self::empty(&binaries::broker()?, routes(&ports), "", "");
+        for (number, mut server) in standalone.into_iter().enumerate() {
             server.signal(Signal::TERM)?;
             server.await_exit()?;
-            let file = server.folder().join("server.conf");
+            let file = server.dir().join("server.conf");
             std::fs::write(file, node_config(number, ports[number], &cluster.routes, "", ""))?;
             server.start_again()?;
             server.await_ready()?;
@@ -197,12 +197,12 @@ impl Cluster {
     pub async fn run(count: usize, test: impl AsyncFnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let mut cluster = Self::start(count).await?;
         let result = test(&mut cluster).await;
-        result.map_err(|error| cluster.explain(error))
+        result.map_err(|error| cluster.attach_logs(error))
     }
 
     /// Attaches the full logs of all nodes to an error.
     #[must_use]
-    pub fn explain(&self, error: Error) -> Error {
+    pub fn attach_logs(&self, error: Error) -> Error {
         error.context(format!("it failed; the nodes wrote:\n{}", self.logs()))
     }
 
@@ -252,14 +252,14 @@ impl Cluster {
     /// # Errors
     /// The node is already down, or does not exit.
     pub fn kill(&mut self, number: usize) -> Result<()> {
-        self.end(number, Signal::KILL)
+        self.stop(number, Signal::KILL)
     }
 
     /// Sends `signal` to a node and waits for it to exit.
     ///
     /// # Errors
     /// The node is already down, or does not exit within [`WAIT_TIMEOUT`].
-    pub fn end(&mut self, number: usize, signal: Signal) -> Result<()> {
+    pub fn stop(&mut self, number: usize, signal: Signal) -> Result<()> {
         ensure!(self.nodes[number].is_up, "n{number} is down already");
         self.node(number).signal(signal)?;
         self.await_exit(number)
@@ -296,8 +296,8 @@ impl Cluster {
     ///
     /// # Errors
     /// The node fails to stop or start.
-    pub fn exchange(&mut self, number: usize, program: &Path) -> Result<()> {
-        self.end(number, Signal::TERM)?;
+    pub fn replace_binary(&mut self, number: usize, program: &Path) -> Result<()> {
+        self.stop(number, Signal::TERM)?;
         self.nodes[number].server.set_program(program);
         self.start_again(number)
     }
@@ -334,7 +334,7 @@ impl Cluster {
     /// Fewer than a quorum are running, or a node is not ready within [`WAIT_TIMEOUT`].
     pub async fn await_ready(&mut self) -> Result<()> {
         let down = self.nodes.iter().filter(|node| !node.is_up).count();
-        ensure!(down <= may_miss(self.len()), "{down} nodes are down");
+        ensure!(down <= tolerated_failures(self.len()), "{down} nodes are down");
         for number in 0..self.len() {
             if self.nodes[number].is_up {
                 self.await_node(number).await?;
@@ -348,9 +348,9 @@ impl Cluster {
     /// # Errors
     /// The node is not ready within [`WAIT_TIMEOUT`]; the error includes its last response.
     pub async fn await_node(&self, number: usize) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let last = match ask_info(self.node(number)).await {
+            let last = match account_info(self.node(number)).await {
                 Ok(info) if info.get("error").is_none() => return Ok(()),
                 Ok(info) => info.to_string(),
                 Err(error) => format!("{error:#}"),
@@ -358,7 +358,7 @@ impl Cluster {
             if Instant::now() > deadline {
                 bail!("n{number} is not ready for streams: {last}");
             }
-            sleep(ASK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -370,7 +370,7 @@ impl Cluster {
     /// # Errors
     /// The node refuses for another reason, or is still unavailable after [`WAIT_TIMEOUT`].
     pub async fn create_stream(&self, number: usize, name: &str, config: Value) -> Result<Value> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut api = Api::open(self.node(number)).await?;
         loop {
             let is_unavailable = |error: &Error| {
@@ -378,10 +378,10 @@ impl Cluster {
                 error.contains("\"code\":503") || error.contains("\"err_code\":10005")
             };
             let is_late = Instant::now() > deadline;
-            match timeout(ANSWER, api.stream(name, config.clone())).await {
-                Err(silence) if is_late => return Err(silence.into()),
+            match timeout(RESPONSE_TIMEOUT, api.stream(name, config.clone())).await {
+                Err(elapsed) if is_late => return Err(elapsed.into()),
                 Err(_) => {}
-                Ok(Err(error)) if is_unavailable(&error) && !is_late => sleep(ASK_INTERVAL).await,
+                Ok(Err(error)) if is_unavailable(&error) && !is_late => sleep(POLL_INTERVAL).await,
                 Ok(created) => return created,
             }
         }
@@ -400,9 +400,9 @@ fn routes(ports: &[u16]) -> Vec<String> {
     ports.iter().map(|port| route("127.0.0.1", *port)).collect()
 }
 
-async fn ask_info(server: &Server) -> Result<Value> {
-    let answer = Api::open(server).await?.request("$JS.API.INFO", &[], b"").await?;
-    serde_json::from_slice(&answer.payload).context("the answer is no JSON")
+async fn account_info(server: &Server) -> Result<Value> {
+    let response = Api::open(server).await?.request("$JS.API.INFO", &[], b"").await?;
+    serde_json::from_slice(&response.payload).context("the answer is no JSON")
 }
 
 #[cfg(test)]
@@ -411,7 +411,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_minority_may_be_missing() {
-        assert_eq!([1, 2, 3, 4, 5].map(may_miss), [0, 0, 1, 1, 2]);
+    fn tolerates_the_failure_of_a_minority() {
+        assert_eq!([1, 2, 3, 4, 5].map(tolerated_failures), [0, 0, 1, 1, 2]);
     }
 }

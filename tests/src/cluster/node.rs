@@ -33,7 +33,7 @@ pub(super) fn start_node(program: &Path, config: &str) -> Result<Server> {
     Launch::jetstream(program, config)?.args(["-p", &port]).start()
 }
 
-pub(super) fn alone_config(number: usize) -> String {
+pub(super) fn standalone_config(number: usize) -> String {
     format!("server_name: n{number}\nhttp: \"127.0.0.1:-1\"\n")
 }
 
@@ -44,8 +44,8 @@ pub(super) fn route(host: &str, port: u16) -> String {
 
 /// Renders a node's configuration file, with its cluster listener and its routes to the other nodes.
 pub(super) fn node_config(number: usize, port: u16, routes: &[String], block: &str, lines: &str) -> String {
-    let (alone, routes) = (alone_config(number), routes.join(", "));
+    let (standalone, routes) = (standalone_config(number), routes.join(", "));
     format!(
-        "{alone}cluster {{ name: test, listen: \"127.0.0.1:{port}\", routes: [{routes}]\n{block} }}\n{lines}"
+        "{standalone}cluster {{ name: test, listen: \"127.0.0.1:{port}\", routes: [{routes}]\n{block} }}\n{lines}"
     )
 }

@@ -13,7 +13,7 @@ use tokio::net::TcpSocket;
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
 /// Ports already allocated. A bind probe is not enough, because the owning node may be starting or stopped.
-static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// Tests a port by binding without listening. A child forked by another thread briefly inherits the socket, and would block the
 /// port if the socket were listening.
@@ -29,14 +29,14 @@ fn probe(port: u16) -> io::Result<TcpSocket> {
 /// # Errors
 /// Too few ports are free.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
-    let mut given = GIVEN.lock();
+    let mut allocated = ALLOCATED.lock();
     let (mut ports, mut tries) = (Vec::new(), 0);
     while ports.len() < count {
         tries += 1;
         ensure!(tries < 1000, "no ports are free");
-        let chance = RandomState::new().hash_one(tries) % (PORTS.len() as u64);
-        let port = PORTS.start + u16::try_from(chance)?;
-        if given.insert(port) && probe(port).is_ok() {
+        let random_offset = RandomState::new().hash_one(tries) % (PORTS.len() as u64);
+        let port = PORTS.start + u16::try_from(random_offset)?;
+        if allocated.insert(port) && probe(port).is_ok() {
             ports.push(port);
         }
     }
@@ -47,14 +47,14 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>> {
 ///
 /// # Errors
 /// No such port was found.
-pub fn free_base(distances: &[u16]) -> Result<u16> {
+pub fn free_base(offsets: &[u16]) -> Result<u16> {
     for _ in 0..1000 {
         let base = free_ports(1)?[0];
-        let is_free = |distance: &u16| {
-            let port = base.saturating_add(*distance);
+        let is_free = |offset: &u16| {
+            let port = base.saturating_add(*offset);
             port < PORTS.end && probe(port).is_ok()
         };
-        if distances.iter().all(is_free) {
+        if offsets.iter().all(is_free) {
             return Ok(base);
         }
     }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_probe_is_in_nobodys_way_and_finds_who_listens() {
+    fn probe_detects_a_listener_without_blocking_the_port() {
         let port = free_ports(1).unwrap()[0];
         let _kept = probe(port).unwrap();
         let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();

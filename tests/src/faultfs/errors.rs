@@ -11,9 +11,9 @@ use crate::binaries;
 
 /// Controls I/O error injection for a broker process. Dropping it removes the rule file.
 #[derive(Debug)]
-pub struct Errors(TempDir);
+pub struct ErrorInjector(TempDir);
 
-impl Errors {
+impl ErrorInjector {
     /// # Errors
     /// The temporary directory cannot be created.
     pub fn new() -> Result<Self> {
@@ -30,7 +30,7 @@ impl Errors {
         let script = format!(
             "#!/bin/sh\nexport LD_PRELOAD='{}' ERRORS_ROOT=/ ERRORS_ORDER='{}'\nexec '{}' \"$@\"\n",
             library.display(),
-            self.file().display(),
+            self.rule_file().display(),
             broker.display()
         );
         // Another test's fork could inherit a file that this process writes, and running it would then fail with ETXTBSY.
@@ -48,24 +48,24 @@ impl Errors {
     ///
     /// # Errors
     /// The rule file cannot be written.
-    pub fn order(&self, deeds: &str, error: Errno, part: &Path) -> Result<()> {
-        let new = self.file().with_extension("new");
+    pub fn inject(&self, operations: &str, error: Errno, part: &Path) -> Result<()> {
+        let new = self.rule_file().with_extension("new");
         std::fs::write(
             &new,
-            format!("{deeds} {} {}", error.raw_os_error(), part.display()),
+            format!("{operations} {} {}", error.raw_os_error(), part.display()),
         )?;
-        Ok(std::fs::rename(new, self.file())?)
+        Ok(std::fs::rename(new, self.rule_file())?)
     }
 
     /// Stops injecting errors.
     ///
     /// # Errors
     /// No injection is active.
-    pub fn end(&self) -> Result<()> {
-        Ok(std::fs::remove_file(self.file())?)
+    pub fn clear(&self) -> Result<()> {
+        Ok(std::fs::remove_file(self.rule_file())?)
     }
 
-    fn file(&self) -> PathBuf {
+    fn rule_file(&self) -> PathBuf {
         self.0.path().join("order")
     }
 }

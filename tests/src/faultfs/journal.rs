@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 
 /// A file system operation, with the data needed to undo it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum FileOp {
     Write {
         inode: u64,
         offset: u64,
@@ -18,7 +18,7 @@ pub enum Deed {
         inode: u64,
         size: u64,
         old_size: u64,
-        cut: Vec<u8>,
+        removed: Vec<u8>,
     },
     Create {
         path: PathBuf,
@@ -32,14 +32,14 @@ pub enum Deed {
         to: PathBuf,
         replaced: Option<u64>,
     },
-    MakeFolder {
+    CreateDir {
         path: PathBuf,
     },
     SyncFile {
         inode: u64,
         upto: u64,
     },
-    SyncFolder {
+    SyncDir {
         path: PathBuf,
         upto: u64,
     },
@@ -48,7 +48,7 @@ pub enum Deed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub number: u64,
-    pub deed: Deed,
+    pub op: FileOp,
 }
 
 /// Reads all records. A truncated last record is ignored, because its operation never ran.
@@ -73,57 +73,62 @@ pub fn read(file: &Path) -> Result<Vec<Record>> {
 }
 
 fn parse(mut bytes: &[u8]) -> Result<Record> {
-    let from = &mut bytes;
-    let [kind] = take::<1>(from)?;
-    let [number, inode, a, b] = [long(from)?, long(from)?, long(from)?, long(from)?];
-    let lengths = [short(from)?, short(from)?];
-    let [one, two] = lengths.map(|length| path(from, length));
+    let input = &mut bytes;
+    let [kind] = take::<1>(input)?;
+    let [number, inode, a, b] = [
+        read_u64(input)?,
+        read_u64(input)?,
+        read_u64(input)?,
+        read_u64(input)?,
+    ];
+    let lengths = [read_u16(input)?, read_u16(input)?];
+    let [one, two] = lengths.map(|length| read_path(input, length));
     let (one, two) = (one?, two?);
-    let rest = from.to_vec();
-    let deed = match kind {
-        b'W' => Deed::Write {
+    let rest = input.to_vec();
+    let op = match kind {
+        b'W' => FileOp::Write {
             inode,
             offset: a,
             old_size: b,
             old: rest,
         },
-        b'T' => Deed::Truncate {
+        b'T' => FileOp::Truncate {
             inode,
             size: a,
             old_size: b,
-            cut: rest,
+            removed: rest,
         },
-        b'C' => Deed::Create { path: one },
-        b'U' => Deed::Unlink { inode, path: one },
-        b'R' => Deed::Rename {
+        b'C' => FileOp::Create { path: one },
+        b'U' => FileOp::Unlink { inode, path: one },
+        b'R' => FileOp::Rename {
             from: one,
             to: two,
             replaced: (a != 0).then_some(a),
         },
-        b'M' => Deed::MakeFolder { path: one },
-        b'S' => Deed::SyncFile { inode, upto: a },
-        b'D' => Deed::SyncFolder { path: one, upto: a },
+        b'M' => FileOp::CreateDir { path: one },
+        b'S' => FileOp::SyncFile { inode, upto: a },
+        b'D' => FileOp::SyncDir { path: one, upto: a },
         kind => bail!("unknown kind {kind}"),
     };
-    Ok(Record { number, deed })
+    Ok(Record { number, op })
 }
 
-fn take<const N: usize>(from: &mut &[u8]) -> Result<[u8; N]> {
-    let (taken, rest) = from.split_first_chunk::<N>().context("too short")?;
-    *from = rest;
+fn take<const N: usize>(input: &mut &[u8]) -> Result<[u8; N]> {
+    let (taken, rest) = input.split_first_chunk::<N>().context("too short")?;
+    *input = rest;
     Ok(*taken)
 }
 
-fn long(from: &mut &[u8]) -> Result<u64> {
-    take(from).map(u64::from_le_bytes)
+fn read_u64(input: &mut &[u8]) -> Result<u64> {
+    take(input).map(u64::from_le_bytes)
 }
 
-fn short(from: &mut &[u8]) -> Result<usize> {
-    take(from).map(|bytes| usize::from(u16::from_le_bytes(bytes)))
+fn read_u16(input: &mut &[u8]) -> Result<usize> {
+    take(input).map(|bytes| usize::from(u16::from_le_bytes(bytes)))
 }
 
-fn path(from: &mut &[u8], length: usize) -> Result<PathBuf> {
-    let (name, rest) = from.split_at_checked(length).context("too short")?;
-    *from = rest;
+fn read_path(input: &mut &[u8], length: usize) -> Result<PathBuf> {
+    let (name, rest) = input.split_at_checked(length).context("too short")?;
+    *input = rest;
     Ok(PathBuf::from(std::str::from_utf8(name)?))
 }

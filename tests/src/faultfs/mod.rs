@@ -15,8 +15,8 @@ use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 
 use crate::random::Random;
-pub use errors::Errors;
-pub use undo::{Loss, Lost};
+pub use errors::ErrorInjector;
+pub use undo::{Loss, LossStats};
 
 /// Power-failure simulator for one process's directory. The undo log is stored outside that directory.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub struct Power {
     watched: PathBuf,
     journal: PathBuf,
     /// Marker file. While it exists, fsync reports success without making anything durable.
-    lie: PathBuf,
+    fake_sync_marker: PathBuf,
 }
 
 impl Power {
@@ -32,14 +32,14 @@ impl Power {
     ///
     /// # Errors
     /// The directories cannot be created.
-    pub fn new(folder: &Path, beside: &Path) -> Result<Power> {
-        let journal = beside.join("faultfs");
-        std::fs::create_dir_all(folder)?;
+    pub fn new(dir: &Path, journal_parent: &Path) -> Result<Power> {
+        let journal = journal_parent.join("faultfs");
+        std::fs::create_dir_all(dir)?;
         std::fs::create_dir_all(&journal)?;
         Ok(Power {
-            watched: folder.to_path_buf(),
+            watched: dir.to_path_buf(),
             journal,
-            lie: beside.join("faultfs.lie"),
+            fake_sync_marker: journal_parent.join("faultfs.lie"),
         })
     }
 
@@ -52,7 +52,7 @@ impl Power {
             ("LD_PRELOAD", library("faultfs")?),
             ("FAULTFS_ROOT", self.watched.clone()),
             ("FAULTFS_JOURNAL", self.journal.clone()),
-            ("FAULTFS_LIE", self.lie.clone()),
+            ("FAULTFS_LIE", self.fake_sync_marker.clone()),
         ])
     }
 
@@ -60,18 +60,18 @@ impl Power {
     ///
     /// # Errors
     /// The marker file cannot be written.
-    pub fn lie(&self) -> Result<()> {
-        Ok(std::fs::write(&self.lie, "")?)
+    pub fn fake_syncs(&self) -> Result<()> {
+        Ok(std::fs::write(&self.fake_sync_marker, "")?)
     }
 
     /// Rolls back unsynced changes according to `loss`, then resets the undo log. The process must have exited.
     ///
     /// # Errors
     /// The undo log cannot be read, or a file cannot be modified.
-    pub fn fail(&self, loss: Loss, random: &mut Random) -> Result<Lost> {
+    pub fn fail(&self, loss: Loss, random: &mut Random) -> Result<LossStats> {
         let records = journal::read(&self.journal.join("journal"))?;
         let lost = undo::undo(&self.journal, &records, loss, random)?;
-        self.forget()?;
+        self.reset_journal()?;
         Ok(lost)
     }
 
@@ -79,7 +79,7 @@ impl Power {
     ///
     /// # Errors
     /// The undo log cannot be removed.
-    pub fn forget(&self) -> Result<()> {
+    pub fn reset_journal(&self) -> Result<()> {
         std::fs::remove_dir_all(&self.journal)?;
         std::fs::create_dir_all(&self.journal)?;
         Ok(())
@@ -102,13 +102,13 @@ pub fn library(name: &'static str) -> Result<PathBuf> {
 }
 
 fn build(name: &str) -> Result<PathBuf> {
-    let source = crate::package_folder().join(format!("faultfs/{name}.c"));
-    let folder = std::env::current_exe()?
+    let source = crate::package_dir().join(format!("faultfs/{name}.c"));
+    let dir = std::env::current_exe()?
         .parent()
         .context("an executable lies in a folder")?
         .to_path_buf();
-    let target = folder.join(format!("{name}.so"));
-    let new = folder.join(format!("{name}.{}.so", std::process::id()));
+    let target = dir.join(format!("{name}.so"));
+    let new = dir.join(format!("{name}.{}.so", std::process::id()));
     let compiler = Command::new("cc")
         .args(["-O2", "-Wall", "-shared", "-fPIC", "-o"])
         .arg(&new)

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::journal::{Deed, Record};
+use super::journal::{FileOp, Record};
 use crate::random::Random;
 
 /// Sector size in bytes. A sector is written atomically.
@@ -25,7 +25,7 @@ pub enum Loss {
 
 /// Counts of the changes that were rolled back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lost {
+pub struct LossStats {
     /// Number of files that lost data. `bytes` is their total loss.
     pub files: u64,
     pub bytes: u64,
@@ -34,14 +34,14 @@ pub struct Lost {
 }
 
 /// Rolls back the unsynced operations in `records`. The directory `links` holds a hard link to each file, named by inode.
-pub fn undo(links: &Path, records: &[Record], loss: Loss, random: &mut Random) -> Result<Lost> {
-    let synced = Synced::of(records);
-    let mut lost = Lost::default();
-    for (inode, deeds) in unsynced_data(records, &synced) {
+pub fn undo(links: &Path, records: &[Record], loss: Loss, random: &mut Random) -> Result<LossStats> {
+    let synced = Synced::from_records(records);
+    let mut lost = LossStats::default();
+    for (inode, ops) in unsynced_data(records, &synced) {
         let link = links.join(format!("f.{inode}"));
         let file = OpenOptions::new().read(true).write(true).open(&link);
         let file = file.with_context(|| format!("no link to file {inode}"))?;
-        let bytes = undo_data(&file, &deeds, loss, random)?;
+        let bytes = undo_data(&file, &ops, loss, random)?;
         lost.files += u64::from(bytes > 0);
         lost.bytes += bytes;
     }
@@ -51,8 +51,8 @@ pub fn undo(links: &Path, records: &[Record], loss: Loss, random: &mut Random) -
         // File systems journal directory changes in order, so the surviving ones form a prefix.
         Loss::Some => random.within(0..names.len() as u64 + 1) as usize,
     };
-    for deed in names[kept..].iter().rev() {
-        undo_name(links, deed)?;
+    for op in names[kept..].iter().rev() {
+        undo_name(links, op)?;
         lost.names += 1;
     }
     Ok(lost)
@@ -61,19 +61,19 @@ pub fn undo(links: &Path, records: &[Record], loss: Loss, random: &mut Random) -
 /// Number of the last durable record for each file and directory.
 struct Synced<'a> {
     files: HashMap<u64, u64>,
-    folders: HashMap<&'a Path, u64>,
+    dirs: HashMap<&'a Path, u64>,
 }
 
 impl<'a> Synced<'a> {
-    fn of(records: &'a [Record]) -> Synced<'a> {
+    fn from_records(records: &'a [Record]) -> Synced<'a> {
         let mut synced = Synced {
             files: HashMap::new(),
-            folders: HashMap::new(),
+            dirs: HashMap::new(),
         };
         for record in records {
-            let (last, upto) = match &record.deed {
-                Deed::SyncFile { inode, upto } => (synced.files.entry(*inode).or_default(), *upto),
-                Deed::SyncFolder { path, upto } => (synced.folders.entry(path).or_default(), *upto),
+            let (last, upto) = match &record.op {
+                FileOp::SyncFile { inode, upto } => (synced.files.entry(*inode).or_default(), *upto),
+                FileOp::SyncDir { path, upto } => (synced.dirs.entry(path).or_default(), *upto),
                 _ => continue,
             };
             *last = upto.max(*last);
@@ -81,47 +81,47 @@ impl<'a> Synced<'a> {
         synced
     }
 
-    fn has_data(&self, inode: u64, number: u64) -> bool {
+    fn is_data_durable(&self, inode: u64, number: u64) -> bool {
         self.files.get(&inode).is_some_and(|upto| number <= *upto)
     }
 
-    fn has_name(&self, path: &Path, number: u64) -> bool {
-        let folder = path.parent().unwrap_or(path);
-        self.folders.get(folder).is_some_and(|upto| number <= *upto)
+    fn is_name_durable(&self, path: &Path, number: u64) -> bool {
+        let dir = path.parent().unwrap_or(path);
+        self.dirs.get(dir).is_some_and(|upto| number <= *upto)
     }
 }
 
-fn unsynced_data<'a>(records: &'a [Record], synced: &Synced) -> BTreeMap<u64, Vec<&'a Deed>> {
-    let mut files: BTreeMap<u64, Vec<&Deed>> = BTreeMap::new();
+fn unsynced_data<'a>(records: &'a [Record], synced: &Synced) -> BTreeMap<u64, Vec<&'a FileOp>> {
+    let mut files: BTreeMap<u64, Vec<&FileOp>> = BTreeMap::new();
     for record in records {
-        if let Deed::Write { inode, .. } | Deed::Truncate { inode, .. } = &record.deed
-            && !synced.has_data(*inode, record.number)
+        if let FileOp::Write { inode, .. } | FileOp::Truncate { inode, .. } = &record.op
+            && !synced.is_data_durable(*inode, record.number)
         {
-            files.entry(*inode).or_default().push(&record.deed);
+            files.entry(*inode).or_default().push(&record.op);
         }
     }
     files
 }
 
-fn unsynced_names<'a>(records: &'a [Record], synced: &Synced) -> Vec<&'a Deed> {
-    let is_unsynced = |record: &&Record| match &record.deed {
-        Deed::Create { path } | Deed::Unlink { path, .. } | Deed::MakeFolder { path } => {
-            !synced.has_name(path, record.number)
+fn unsynced_names<'a>(records: &'a [Record], synced: &Synced) -> Vec<&'a FileOp> {
+    let is_unsynced = |record: &&Record| match &record.op {
+        FileOp::Create { path } | FileOp::Unlink { path, .. } | FileOp::CreateDir { path } => {
+            !synced.is_name_durable(path, record.number)
         }
-        Deed::Rename { to, .. } => !synced.has_name(to, record.number),
+        FileOp::Rename { to, .. } => !synced.is_name_durable(to, record.number),
         _ => false,
     };
     records
         .iter()
         .filter(is_unsynced)
-        .map(|record| &record.deed)
+        .map(|record| &record.op)
         .collect()
 }
 
 /// Rolls back one file's unsynced data, and returns the number of bytes lost (in whole sectors).
-fn undo_data(file: &File, deeds: &[&Deed], loss: Loss, random: &mut Random) -> Result<u64> {
+fn undo_data(file: &File, ops: &[&FileOp], loss: Loss, random: &mut Random) -> Result<u64> {
     let written_size = file.metadata()?.len();
-    let sectors = touched(deeds, written_size);
+    let sectors = dirty_sectors(ops, written_size);
     let keep: BTreeSet<u64> = match loss {
         Loss::Everything => BTreeSet::new(),
         Loss::Some => {
@@ -137,8 +137,8 @@ fn undo_data(file: &File, deeds: &[&Deed], loss: Loss, random: &mut Random) -> R
         .iter()
         .map(|sector| read_sector(file, *sector))
         .collect::<Result<Vec<_>>>()?;
-    for deed in deeds.iter().rev() {
-        restore(file, deed)?;
+    for op in ops.iter().rev() {
+        restore(file, op)?;
     }
     for (sector, bytes) in keep.iter().zip(&new) {
         file.write_all_at(bytes, sector * SECTOR)?;
@@ -151,21 +151,21 @@ fn undo_data(file: &File, deeds: &[&Deed], loss: Loss, random: &mut Random) -> R
 }
 
 /// Returns the sectors modified since the file was last synced.
-fn touched(deeds: &[&Deed], written_size: u64) -> BTreeSet<u64> {
+fn dirty_sectors(ops: &[&FileOp], written_size: u64) -> BTreeSet<u64> {
     let mut sectors = BTreeSet::new();
-    for deed in deeds {
-        let from = match deed {
-            Deed::Write { offset, old_size, .. } => *(offset.min(old_size)),
-            Deed::Truncate { size, old_size, .. } => *(size.min(old_size)),
+    for op in ops {
+        let from = match op {
+            FileOp::Write { offset, old_size, .. } => *(offset.min(old_size)),
+            FileOp::Truncate { size, old_size, .. } => *(size.min(old_size)),
             _ => continue,
         };
-        let to = match deed {
-            Deed::Write { offset, old, .. } => offset + old.len() as u64,
-            Deed::Truncate { cut, .. } => from + cut.len() as u64,
+        let to = match op {
+            FileOp::Write { offset, old, .. } => offset + old.len() as u64,
+            FileOp::Truncate { removed, .. } => from + removed.len() as u64,
             _ => continue,
         };
         sectors.extend(from / SECTOR..to.div_ceil(SECTOR).max(from / SECTOR));
-        if matches!(deed, Deed::Write { offset, old_size, old, .. } if offset + old.len() as u64 >= *old_size)
+        if matches!(op, FileOp::Write { offset, old_size, old, .. } if offset + old.len() as u64 >= *old_size)
         {
             // The write extended the file, so everything from there to the end is new.
             sectors.extend(from / SECTOR..written_size.div_ceil(SECTOR));
@@ -188,9 +188,9 @@ fn read_sector(file: &File, sector: u64) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn restore(file: &File, deed: &Deed) -> Result<()> {
-    match deed {
-        Deed::Write {
+fn restore(file: &File, op: &FileOp) -> Result<()> {
+    match op {
+        FileOp::Write {
             offset,
             old_size,
             old,
@@ -199,30 +199,33 @@ fn restore(file: &File, deed: &Deed) -> Result<()> {
             file.write_all_at(old, *offset)?;
             file.set_len(*old_size)?;
         }
-        Deed::Truncate {
-            size, old_size, cut, ..
+        FileOp::Truncate {
+            size,
+            old_size,
+            removed,
+            ..
         } => {
             file.set_len(*old_size)?;
-            file.write_all_at(cut, *size.min(old_size))?;
+            file.write_all_at(removed, *size.min(old_size))?;
         }
         _ => {}
     }
     Ok(())
 }
 
-fn undo_name(links: &Path, deed: &Deed) -> Result<()> {
+fn undo_name(links: &Path, op: &FileOp) -> Result<()> {
     let link = |inode: u64| -> PathBuf { links.join(format!("f.{inode}")) };
     // A missing path was either removed by a surviving operation, or never created because the process was killed first.
-    match deed {
-        Deed::Create { path } => ignore_missing(fs::remove_file(path)),
-        Deed::MakeFolder { path } => ignore_missing(fs::remove_dir_all(path)),
-        Deed::Unlink { inode, path } => {
+    match op {
+        FileOp::Create { path } => ignore_missing(fs::remove_file(path)),
+        FileOp::CreateDir { path } => ignore_missing(fs::remove_dir_all(path)),
+        FileOp::Unlink { inode, path } => {
             if !path.exists() {
                 fs::hard_link(link(*inode), path)?;
             }
             Ok(())
         }
-        Deed::Rename { from, to, replaced } => {
+        FileOp::Rename { from, to, replaced } => {
             if from.exists() || !to.exists() {
                 return Ok(());
             }

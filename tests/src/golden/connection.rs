@@ -8,14 +8,14 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::escape::{Piece, Template};
-use super::{item, nkey};
+use super::{nkey, server_message};
 
 /// Read and write timeout of the socket.
-const PATIENCE: Duration = Duration::from_secs(10);
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Strategy for splitting a step's bytes into writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cut {
+pub enum WriteSplit {
     /// All bytes of a step in one write.
     Whole,
     /// One write per byte, to exercise every split point of every command.
@@ -29,14 +29,14 @@ pub enum Incoming {
     /// The server closed the connection. Holds the bytes of any incomplete message.
     End(Vec<u8>),
     /// The read timed out. Holds the bytes of any incomplete message.
-    Silence(Vec<u8>),
+    TimedOut(Vec<u8>),
 }
 
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
     buffer: Vec<u8>,
-    cut: Cut,
+    split: WriteSplit,
     nonce: String,
     /// The server's initial INFO, in transcript form.
     pub greeting: String,
@@ -47,15 +47,15 @@ impl Connection {
     ///
     /// # Errors
     /// The connection fails, or the first message is not an INFO.
-    pub fn open(address: SocketAddr, cut: Cut) -> Result<Self> {
+    pub fn open(address: SocketAddr, split: WriteSplit) -> Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(SOCKET_TIMEOUT))?;
+        stream.set_write_timeout(Some(SOCKET_TIMEOUT))?;
         let mut connection = Self {
             stream,
             buffer: Vec::new(),
-            cut,
+            split,
             nonce: String::new(),
             greeting: String::new(),
         };
@@ -63,13 +63,13 @@ impl Connection {
         let Incoming::Message(bytes) = &first else {
             anyhow::bail!("instead of INFO: {first:?}")
         };
-        let fields = item::info(bytes).with_context(|| format!("instead of INFO: {first:?}"))?;
+        let fields = server_message::info(bytes).with_context(|| format!("instead of INFO: {first:?}"))?;
         connection.nonce = fields
             .get("nonce")
             .and_then(|nonce| nonce.as_str())
             .unwrap_or_default()
             .to_owned();
-        connection.greeting = item::describe(bytes, address.port());
+        connection.greeting = server_message::describe(bytes, address.port());
         Ok(connection)
     }
 
@@ -90,7 +90,7 @@ impl Connection {
     }
 
     pub fn send_bytes(&mut self, bytes: &[u8]) {
-        let size = if self.cut == Cut::Whole {
+        let size = if self.split == WriteSplit::Whole {
             bytes.len().max(1)
         } else {
             1
@@ -99,7 +99,7 @@ impl Connection {
             if self.stream.write_all(part).is_err() {
                 return;
             }
-            if self.cut == Cut::Bytes {
+            if self.split == WriteSplit::Bytes {
                 thread::yield_now();
             }
         }
@@ -110,7 +110,7 @@ impl Connection {
     pub fn receive(&mut self) -> Result<Incoming> {
         let mut chunk = [0; 16 * 1024];
         loop {
-            if let Some(length) = item::length(&self.buffer) {
+            if let Some(length) = server_message::length(&self.buffer) {
                 return Ok(Incoming::Message(self.buffer.drain(..length).collect()));
             }
             match self.stream.read(&mut chunk) {
@@ -120,7 +120,7 @@ impl Connection {
                     // A server that closes with unread input causes a reset. Treat it as a normal close.
                     ErrorKind::ConnectionReset => return Ok(Incoming::End(std::mem::take(&mut self.buffer))),
                     ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-                        return Ok(Incoming::Silence(std::mem::take(&mut self.buffer)));
+                        return Ok(Incoming::TimedOut(std::mem::take(&mut self.buffer)));
                     }
                     ErrorKind::Interrupted => {}
                     _ => return Err(error.into()),

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail};
 
 /// Minimum number of repeated bytes that is written as `\{a*64}`.
-const SHORTEST_RUN: usize = 64;
+const MIN_RUN_LENGTH: usize = 64;
 
 /// Bytes that a scenario sends. Nonce signatures are filled in after connecting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for run in bytes.chunk_by(|a, b| a == b) {
         let byte = run[0];
-        if run.len() >= SHORTEST_RUN && byte.is_ascii_alphanumeric() {
+        if run.len() >= MIN_RUN_LENGTH && byte.is_ascii_alphanumeric() {
             text.push_str(&format!("\\{{{}*{}}}", char::from(byte), run.len()));
         } else {
             run.iter().for_each(|byte| escape_byte(*byte, &mut text));
@@ -99,14 +99,14 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_survives_the_way_there_and_back() {
+    fn every_byte_round_trips() {
         let all: Vec<u8> = (0..=255).collect();
         assert_eq!(bytes(&escape(&all)), all);
         assert_eq!(bytes(&escape(&[b'z'; 100])), [b'z'; 100]);
     }
 
     #[test]
-    fn a_run_and_a_signature_are_read() {
+    fn parses_repetitions_and_signatures() {
         assert_eq!(bytes("\\{ab*3}!"), b"ababab!");
         let pieces = Template::parse("x\\{sig SUA}y").unwrap().0;
         assert_eq!(pieces[1], Piece::Signature("SUA".to_owned()));

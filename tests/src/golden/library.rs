@@ -16,7 +16,7 @@ const WORKERS: usize = 8;
 
 #[derive(Debug)]
 pub struct Library {
-    folder: PathBuf,
+    dir: PathBuf,
     pub files: Vec<File>,
 }
 
@@ -30,17 +30,17 @@ pub struct File {
 impl Library {
     /// Returns the directory of this repository's transcripts.
     #[must_use]
-    pub fn folder() -> PathBuf {
-        crate::package_folder().join("golden")
+    pub fn default_dir() -> PathBuf {
+        crate::package_dir().join("golden")
     }
 
     /// Reads the `*.txt` files in `dir`, keeping the scenarios whose `file name: scenario name` contains `filter`.
     ///
     /// # Errors
     /// A file cannot be read or parsed, or a name is used twice.
-    pub fn load(folder: &Path, filter: &str) -> Result<Self> {
+    pub fn load(dir: &Path, filter: &str) -> Result<Self> {
         let mut paths = Vec::new();
-        for entry in std::fs::read_dir(folder).with_context(|| folder.display().to_string())? {
+        for entry in std::fs::read_dir(dir).with_context(|| dir.display().to_string())? {
             paths.push(entry?.path());
         }
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
@@ -64,13 +64,13 @@ impl Library {
                 .retain(|scenario| format!("{name}: {}", scenario.name).contains(filter));
         }
         Ok(Self {
-            folder: folder.to_path_buf(),
+            dir: dir.to_path_buf(),
             files,
         })
     }
 
     /// Removes the scenarios whose name matches `unwanted`.
-    pub fn leave_out(&mut self, unwanted: impl Fn(&str) -> bool) {
+    pub fn exclude(&mut self, unwanted: impl Fn(&str) -> bool) {
         for file in &mut self.files {
             file.scenarios.retain(|scenario| !unwanted(&scenario.name));
         }
@@ -78,7 +78,7 @@ impl Library {
 
     pub fn start_server(&self, program: &Path, scenario: &Scenario) -> Result<Server> {
         let path = self
-            .folder
+            .dir
             .join("profiles")
             .join(&scenario.profile)
             .with_extension("conf");
@@ -99,9 +99,9 @@ impl Library {
             for _ in 0..WORKERS {
                 scope.spawn(|| {
                     while let Some((file, scenario)) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        let made = job(file, scenario);
+                        let result = job(file, scenario);
                         if let Ok(mut done) = done.lock() {
-                            done.push((*file, *scenario, made));
+                            done.push((*file, *scenario, result));
                         }
                     }
                 });

@@ -22,13 +22,13 @@
 //! Bytes are escaped as `\r \n \t \\ \xHH`, a repetition as `\{a*500}`, and an nkey signature of the connection's nonce as
 //! `\{sig SEED}`. Server-specific INFO fields are replaced by a `<placeholder>` or omitted (see [`server_message`]).
 
-pub mod answer;
 pub mod connection;
 pub mod escape;
-pub mod item;
 pub mod library;
+pub mod masking;
 pub mod nkey;
 pub mod record;
 pub mod replay;
 pub mod run;
 pub mod script;
+pub mod server_message;

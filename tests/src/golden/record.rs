@@ -5,9 +5,9 @@ use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
 
-use super::connection::Cut;
+use super::connection::WriteSplit;
 use super::library::Library;
-use super::run::{SILENCE, run};
+use super::run::{TIMED_OUT, run};
 use super::script::{self, Scenario};
 
 /// Maps each step's line number to its connection name and the messages that it read.
@@ -38,12 +38,17 @@ pub fn record(library: &Library, program: &Path) -> Result<()> {
 fn record_one(library: &Library, program: &Path, scenario: &Scenario) -> Result<Recording> {
     let server = library.start_server(program, scenario)?;
     let mut recording = Recording::new();
-    run(scenario, server.nats_address()?, Cut::Whole, |step, read| {
-        recording.insert(step.line, (step.connection.clone(), read));
-        true
-    })?;
+    run(
+        scenario,
+        server.nats_address()?,
+        WriteSplit::Whole,
+        |step, read| {
+            recording.insert(step.line, (step.connection.clone(), read));
+            true
+        },
+    )?;
     for (line, (connection, read)) in &recording {
-        if read.last().is_some_and(|last| last == SILENCE) {
+        if read.last().is_some_and(|last| last == TIMED_OUT) {
             bail!(
                 "line {}: {connection} waited in vain after {read:#?}\n{}",
                 line + 1,

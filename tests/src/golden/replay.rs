@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::connection::Cut;
+use super::connection::WriteSplit;
 use super::library::Library;
 use super::run::run;
 use super::script::{Scenario, Step};
@@ -53,7 +53,7 @@ impl fmt::Display for Report {
 
 /// Kind of server that the transcripts are replayed against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Subject {
+pub enum ReplayTarget {
     /// This broker, which must respond the same however the input is split.
     Broker,
     /// The recorded nats-server. Scenarios marked `varies` are not replayed byte by byte.
@@ -61,19 +61,19 @@ pub enum Subject {
 }
 
 /// Runs all scenarios against `program`, once with one write per step and once byte by byte.
-pub fn replay(library: &Library, program: &Path, subject: Subject) -> Report {
+pub fn replay(library: &Library, program: &Path, target: ReplayTarget) -> Report {
     let mut report = Report::default();
-    let skips = |scenario: &Scenario| scenario.varies && subject == Subject::Reference;
+    let skips = |scenario: &Scenario| scenario.varies && target == ReplayTarget::Reference;
     let results = library.map(|_, scenario| {
-        let whole = replay_one(library, program, scenario, Cut::Whole);
-        let bytewise = (!skips(scenario)).then(|| replay_one(library, program, scenario, Cut::Bytes));
+        let whole = replay_one(library, program, scenario, WriteSplit::Whole);
+        let bytewise = (!skips(scenario)).then(|| replay_one(library, program, scenario, WriteSplit::Bytes));
         (whole, bytewise)
     });
     for (file, scenario, (whole, bytewise)) in results {
-        let mut count = |result: Result<()>, how: &str| match result {
+        let mut count = |result: Result<()>, suffix: &str| match result {
             Ok(()) => 1,
             Err(mismatch) => {
-                let name = format!("{}: {}{how}", file.name(), scenario.name);
+                let name = format!("{}: {}{suffix}", file.name(), scenario.name);
                 report.mismatches.push(format!("--- {name}\n{mismatch:#}"));
                 0
             }
@@ -90,12 +90,12 @@ pub fn replay(library: &Library, program: &Path, subject: Subject) -> Report {
 }
 
 /// Replays one scenario, returning any mismatch as the error.
-fn replay_one(library: &Library, program: &Path, scenario: &Scenario, cut: Cut) -> Result<()> {
+fn replay_one(library: &Library, program: &Path, scenario: &Scenario, split: WriteSplit) -> Result<()> {
     let server = library.start_server(program, scenario)?;
     let mut mismatch = None;
-    let ran = run(scenario, server.nats_address()?, cut, |step, read| {
+    let ran = run(scenario, server.nats_address()?, split, |step, read| {
         if read != step.expected {
-            mismatch = Some(difference(step, &read));
+            mismatch = Some(format_diff(step, &read));
         }
         mismatch.is_none()
     });
@@ -111,7 +111,7 @@ fn replay_one(library: &Library, program: &Path, scenario: &Scenario, cut: Cut) 
 }
 
 /// Formats a diff for a step: the common prefix, then the expected (`-`) and received (`+`) messages.
-fn difference(step: &Step, read: &[String]) -> String {
+fn format_diff(step: &Step, read: &[String]) -> String {
     let Step {
         line,
         connection,

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
 
-use super::connection::{Connection, Cut, Incoming};
+use super::connection::{Connection, Incoming, WriteSplit};
 use super::escape::escape;
 use super::script::{Action, Scenario, Step};
-use super::{answer, item};
+use super::{masking, server_message};
 
 /// Transcript marker for a read that timed out.
-pub const SILENCE: &str = "(nothing more came)";
+pub const TIMED_OUT: &str = "(nothing more came)";
 
 /// Transcript marker for a connection closed by the server.
 pub const CLOSED: &str = "(closed)";
@@ -23,21 +23,21 @@ pub const CLOSED: &str = "(closed)";
 pub fn run(
     scenario: &Scenario,
     address: SocketAddr,
-    cut: Cut,
-    mut see: impl FnMut(&Step, Vec<String>) -> bool,
+    split: WriteSplit,
+    mut on_step: impl FnMut(&Step, Vec<String>) -> bool,
 ) -> Result<()> {
     let mut run = Run {
         address,
-        cut,
+        split,
         skips_pings: !scenario.shows_pings,
-        masks_answers: scenario.masks_answers,
+        masks_responses: scenario.masks_responses,
         connections: HashMap::new(),
     };
     for step in &scenario.steps {
         let read = run
             .step(step)
             .with_context(|| format!("line {}, connection {}", step.line + 1, step.connection))?;
-        if !see(step, read) {
+        if !on_step(step, read) {
             break;
         }
     }
@@ -46,9 +46,9 @@ pub fn run(
 
 struct Run {
     address: SocketAddr,
-    cut: Cut,
+    split: WriteSplit,
     skips_pings: bool,
-    masks_answers: bool,
+    masks_responses: bool,
     connections: HashMap<String, Connection>,
 }
 
@@ -56,7 +56,7 @@ impl Run {
     fn step(&mut self, step: &Step) -> Result<Vec<String>> {
         match &step.action {
             Action::Open => {
-                let connection = Connection::open(self.address, self.cut)?;
+                let connection = Connection::open(self.address, self.split)?;
                 let other = self.connections.insert(step.connection.clone(), connection);
                 ensure!(other.is_none(), "is open already");
             }
@@ -80,19 +80,20 @@ impl Run {
 
     /// Reads messages until `enough` returns true. A close or a timeout ends the read and appends its marker.
     fn read(&mut self, step: &Step, enough: impl Fn(&[String]) -> bool) -> Result<Vec<String>> {
-        let (port, skips_pings, masks_answers) = (self.address.port(), self.skips_pings, self.masks_answers);
+        let (port, skips_pings, masks_responses) =
+            (self.address.port(), self.skips_pings, self.masks_responses);
         let connection = self.connection(step)?;
         let mut messages = Vec::new();
         while !enough(&messages) {
             let (rest, end) = match connection.receive()? {
                 Incoming::Message(bytes) if skips_pings && bytes == b"PING\r\n" => continue,
                 Incoming::Message(bytes) => {
-                    let answer = masks_answers.then(|| answer::describe(&bytes)).flatten();
-                    messages.push(answer.unwrap_or_else(|| item::describe(&bytes, port)));
+                    let masked = masks_responses.then(|| masking::describe(&bytes)).flatten();
+                    messages.push(masked.unwrap_or_else(|| server_message::describe(&bytes, port)));
                     continue;
                 }
                 Incoming::End(rest) => (rest, CLOSED),
-                Incoming::Silence(rest) => (rest, SILENCE),
+                Incoming::TimedOut(rest) => (rest, TIMED_OUT),
             };
             if !rest.is_empty() {
                 messages.push(escape(&rest));

@@ -18,7 +18,7 @@ pub struct Scenario {
     /// any point.
     pub shows_pings: bool,
     /// Masks the variable parts of deliveries; see [`super::masking`].
-    pub masks_answers: bool,
+    pub masks_responses: bool,
     pub steps: Vec<Step>,
 }
 
@@ -84,7 +84,7 @@ pub fn parse(text: &str) -> Result<Vec<Scenario>> {
         parse_line(number, line, &mut scenarios).with_context(|| format!("line {}: {line}", number + 1))?;
     }
     for scenario in &scenarios {
-        check(scenario).with_context(|| format!("scenario {}", scenario.name))?;
+        validate(scenario).with_context(|| format!("scenario {}", scenario.name))?;
     }
     Ok(scenarios)
 }
@@ -133,7 +133,7 @@ fn parse_header(key: &str, value: &str, scenario: &mut Scenario) -> Result<()> {
     match key {
         "server" => scenario.profile = value.to_owned(),
         "varies" => scenario.varies = true,
-        "answers" => scenario.masks_answers = value == "masked",
+        "answers" => scenario.masks_responses = value == "masked",
         "pings" => scenario.shows_pings = value == "shown",
         _ => bail!("unknown header"),
     }
@@ -142,7 +142,7 @@ fn parse_header(key: &str, value: &str, scenario: &mut Scenario) -> Result<()> {
 
 /// Requires a profile, and rejects a connection whose last step is an open or a send, because a wrong response would go
 /// unnoticed.
-fn check(scenario: &Scenario) -> Result<()> {
+fn validate(scenario: &Scenario) -> Result<()> {
     ensure!(!scenario.profile.is_empty(), "has no `server:`");
     let mut last = BTreeMap::new();
     for step in &scenario.steps {

@@ -21,7 +21,7 @@ pub fn consumer_config(stream: &str, name: &str, mut config: Value) -> Value {
 
 /// Encodes a PUB, or an HPUB if there are headers, with a reply subject.
 #[must_use]
-pub fn publication(subject: &str, reply: &str, headers: &[(&str, &str)], payload: &[u8]) -> Vec<u8> {
+pub fn encode_publish(subject: &str, reply: &str, headers: &[(&str, &str)], payload: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(payload.len() + 128);
     if headers.is_empty() {
         bytes.extend_from_slice(format!("PUB {subject} {reply} {}\r\n", payload.len()).as_bytes());

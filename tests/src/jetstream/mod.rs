@@ -15,13 +15,13 @@ use tokio::time::timeout;
 
 use crate::binaries;
 use crate::server::{Launch, Server};
-use crate::wire::{Frame, Message, PATIENCE, Wire};
+use crate::wire::{Frame, Message, WAIT_TIMEOUT, Wire};
 
-pub use body::{consumer_config, publication, stream_config};
+pub use body::{consumer_config, encode_publish, stream_config};
 pub use message::{numbers, texts};
 
 /// Subscription ID of the response inbox.
-const ANSWERS: &str = "1";
+const RESPONSE_SID: &str = "1";
 
 /// Counts connections, to give each a unique inbox prefix.
 static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
@@ -42,7 +42,7 @@ pub struct Api {
     inbox: String,
     last_request: u64,
     last_sid: u64,
-    kept: VecDeque<Message>,
+    buffered: VecDeque<Message>,
 }
 
 impl Api {
@@ -65,13 +65,14 @@ impl Api {
     pub async fn login_at(address: SocketAddr, fields: &str) -> Result<Self> {
         let mut wire = Wire::login(address, fields).await?;
         let inbox = format!("_INBOX.{}", CONNECTIONS.fetch_add(1, Ordering::Relaxed));
-        wire.send(format!("SUB {inbox}.answer.* {ANSWERS}\r\n")).await?;
+        wire.send(format!("SUB {inbox}.answer.* {RESPONSE_SID}\r\n"))
+            .await?;
         Ok(Self {
             wire,
             inbox,
             last_request: 0,
             last_sid: 1,
-            kept: VecDeque::new(),
+            buffered: VecDeque::new(),
         })
     }
 
@@ -79,12 +80,12 @@ impl Api {
     ///
     /// # Errors
     /// The broker refuses a request or does not store the messages.
-    pub async fn filled(server: &Server, count: u64) -> Result<Self> {
+    pub async fn with_filled_stream(server: &Server, count: u64) -> Result<Self> {
         let mut api = Self::open(server).await?;
         api.stream("s", json!({"storage": "memory"})).await?;
         let mut publisher = Self::open(server).await?;
         for _ in 0..count {
-            publisher.ask("s.a", &[], &[b'x'; 1024]).await?;
+            publisher.send_request("s.a", &[], &[b'x'; 1024]).await?;
         }
         api.until_state("s", |state| state["messages"] == count).await?;
         Ok(api)
@@ -100,8 +101,8 @@ impl Api {
         headers: &[(&str, &str)],
         payload: &[u8],
     ) -> Result<Message> {
-        let reply = self.ask(subject, headers, payload).await?;
-        self.answer(&reply)
+        let reply = self.send_request(subject, headers, payload).await?;
+        self.await_response(&reply)
             .await
             .with_context(|| format!("no answer from {subject}"))
     }
@@ -110,11 +111,16 @@ impl Api {
     ///
     /// # Errors
     /// The connection is closed.
-    pub async fn ask(&mut self, subject: &str, headers: &[(&str, &str)], payload: &[u8]) -> Result<String> {
+    pub async fn send_request(
+        &mut self,
+        subject: &str,
+        headers: &[(&str, &str)],
+        payload: &[u8],
+    ) -> Result<String> {
         self.last_request += 1;
         let reply = format!("{}.answer.{}", self.inbox, self.last_request);
         self.wire
-            .send(publication(subject, &reply, headers, payload))
+            .send(encode_publish(subject, &reply, headers, payload))
             .await?;
         Ok(reply)
     }
@@ -123,10 +129,10 @@ impl Api {
     ///
     /// # Errors
     /// The wait times out, or the server sends `-ERR`.
-    pub async fn answer(&mut self, reply: &str) -> Result<Message> {
+    pub async fn await_response(&mut self, reply: &str) -> Result<Message> {
         self.take(
-            |message| message.sid == ANSWERS && message.subject == reply,
-            PATIENCE,
+            |message| message.sid == RESPONSE_SID && message.subject == reply,
+            WAIT_TIMEOUT,
         )
         .await?
         .context("nothing came")
@@ -142,34 +148,34 @@ impl Api {
         } else {
             body.to_string()
         };
-        let answer = self
+        let response = self
             .request(&format!("$JS.API.{api}"), &[], body.as_bytes())
             .await?;
-        ensure!(answer.status().is_none(), "{api}: {answer:?}");
-        Ok(serde_json::from_slice(&answer.payload)?)
+        ensure!(response.status().is_none(), "{api}: {response:?}");
+        Ok(serde_json::from_slice(&response.payload)?)
     }
 
     /// Like [`Api::call`], but requires success.
     ///
     /// # Errors
     /// The broker refuses the request.
-    pub async fn done(&mut self, api: &str, body: &Value) -> Result<Value> {
-        let answer = self.call(api, body).await?;
-        ensure!(answer["error"].is_null(), "{api} {body}: {}", answer["error"]);
-        Ok(answer)
+    pub async fn call_ok(&mut self, api: &str, body: &Value) -> Result<Value> {
+        let response = self.call(api, body).await?;
+        ensure!(response["error"].is_null(), "{api} {body}: {}", response["error"]);
+        Ok(response)
     }
 
     /// Like [`Api::call`], but requires a refusal with `err_code`. Returns the error object.
     ///
     /// # Errors
     /// The request succeeds or fails with another code.
-    pub async fn refused(&mut self, err_code: u64, api: &str, body: &Value) -> Result<Value> {
-        let answer = self.call(api, body).await?;
+    pub async fn call_refused(&mut self, err_code: u64, api: &str, body: &Value) -> Result<Value> {
+        let response = self.call(api, body).await?;
         ensure!(
-            answer["error"]["err_code"] == err_code,
-            "{api} {body} was not refused with {err_code}, but answered {answer}"
+            response["error"]["err_code"] == err_code,
+            "{api} {body} was not refused with {err_code}, but answered {response}"
         );
-        Ok(answer["error"].clone())
+        Ok(response["error"].clone())
     }
 
     /// Creates a stream; `subjects` is `<name>.>` if missing.
@@ -178,7 +184,7 @@ impl Api {
     /// The broker refuses.
     pub async fn stream(&mut self, name: &str, config: Value) -> Result<Value> {
         let body = stream_config(name, config);
-        self.done(&format!("STREAM.CREATE.{name}"), &body).await
+        self.call_ok(&format!("STREAM.CREATE.{name}"), &body).await
     }
 
     /// Creates the consumer `name` on `stream`.
@@ -187,21 +193,23 @@ impl Api {
     /// The broker refuses.
     pub async fn consumer(&mut self, stream: &str, name: &str, config: Value) -> Result<Value> {
         let body = consumer_config(stream, name, config);
-        self.done(&format!("CONSUMER.CREATE.{stream}.{name}"), &body)
+        self.call_ok(&format!("CONSUMER.CREATE.{stream}.{name}"), &body)
             .await
     }
 
     /// # Errors
     /// There is no such stream.
     pub async fn state(&mut self, stream: &str) -> Result<Value> {
-        let info = self.done(&format!("STREAM.INFO.{stream}"), &Value::Null).await?;
+        let info = self
+            .call_ok(&format!("STREAM.INFO.{stream}"), &Value::Null)
+            .await?;
         Ok(info["state"].clone())
     }
 
     /// # Errors
     /// There is no such consumer.
     pub async fn consumer_info(&mut self, stream: &str, name: &str) -> Result<Value> {
-        self.done(&format!("CONSUMER.INFO.{stream}.{name}"), &Value::Null)
+        self.call_ok(&format!("CONSUMER.INFO.{stream}.{name}"), &Value::Null)
             .await
     }
 
@@ -210,7 +218,7 @@ impl Api {
     /// # Errors
     /// The wait times out.
     pub async fn until_state(&mut self, stream: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let state = self.state(stream).await?;
             if holds(&state) {
@@ -231,9 +239,9 @@ impl Api {
         headers: &[(&str, &str)],
         payload: impl AsRef<[u8]>,
     ) -> Result<Value> {
-        let answer = self.request(subject, headers, payload.as_ref()).await?;
-        ensure!(answer.status().is_none(), "{subject}: {answer:?}");
-        Ok(serde_json::from_slice(&answer.payload)?)
+        let response = self.request(subject, headers, payload.as_ref()).await?;
+        ensure!(response.status().is_none(), "{subject}: {response:?}");
+        Ok(serde_json::from_slice(&response.payload)?)
     }
 
     /// Publishes a message that must be stored, and returns its sequence number.
@@ -252,11 +260,14 @@ impl Api {
     pub async fn fill(&mut self, subject: &str, count: usize) -> Result<()> {
         let mut replies = Vec::with_capacity(count);
         for number in 1..=count {
-            replies.push(self.ask(subject, &[], number.to_string().as_bytes()).await?);
+            replies.push(
+                self.send_request(subject, &[], number.to_string().as_bytes())
+                    .await?,
+            );
         }
         for reply in replies {
-            let answer = self.answer(&reply).await?;
-            let ack: Value = serde_json::from_slice(&answer.payload)?;
+            let response = self.await_response(&reply).await?;
+            let ack: Value = serde_json::from_slice(&response.payload)?;
             ensure!(ack["seq"].is_u64(), "{ack}");
         }
         Ok(())
@@ -288,7 +299,7 @@ impl Api {
         let inbox = format!("{}.pull.{}", self.inbox, self.last_sid + 1);
         let sid = self.subscribe(&inbox).await?;
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}");
-        let request = publication(&subject, &inbox, &[], request.to_string().as_bytes());
+        let request = encode_publish(&subject, &inbox, &[], request.to_string().as_bytes());
         self.wire.send(request).await?;
         Ok(sid)
     }
@@ -356,7 +367,7 @@ impl Api {
     /// # Errors
     /// The wait times out, or the server sends `-ERR`.
     pub async fn next(&mut self, sid: &str) -> Result<Message> {
-        let next = self.next_within(sid, PATIENCE).await?;
+        let next = self.next_within(sid, WAIT_TIMEOUT).await?;
         next.context("nothing came")
     }
 
@@ -373,14 +384,14 @@ impl Api {
     /// # Errors
     /// The server sends `-ERR` or closes the connection.
     pub async fn round_trip(&mut self) -> Result<()> {
-        let came = self.wire.round_trip().await?;
-        self.kept.extend(came);
+        let received = self.wire.round_trip().await?;
+        self.buffered.extend(received);
         Ok(())
     }
 
     async fn take(&mut self, wanted: impl Fn(&Message) -> bool, limit: Duration) -> Result<Option<Message>> {
-        if let Some(place) = self.kept.iter().position(&wanted) {
-            return Ok(self.kept.remove(place));
+        if let Some(position) = self.buffered.iter().position(&wanted) {
+            return Ok(self.buffered.remove(position));
         }
         let deadline = Instant::now() + limit;
         loop {
@@ -390,7 +401,7 @@ impl Api {
             };
             match frame? {
                 Frame::Message(message) if wanted(&message) => return Ok(Some(message)),
-                Frame::Message(message) => self.kept.push_back(message),
+                Frame::Message(message) => self.buffered.push_back(message),
                 Frame::Error(text) => bail!("-ERR {text}"),
                 Frame::Info(_) | Frame::Ok | Frame::Pong => {}
             }

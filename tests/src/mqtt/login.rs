@@ -39,13 +39,13 @@ impl Login {
 
     /// Resumes any existing session and keeps it after disconnecting; in MQTT 5, for one hour.
     #[must_use]
-    pub fn keeping(self) -> Self {
-        self.keeping_for(3600)
+    pub fn persistent(self) -> Self {
+        self.persistent_for(3600)
     }
 
     /// Like [`Login::persistent`], with a session expiry of `seconds`. The expiry applies only to MQTT 5.
     #[must_use]
-    pub fn keeping_for(self, seconds: u32) -> Self {
+    pub fn persistent_for(self, seconds: u32) -> Self {
         let login = Self { clean: false, ..self };
         match login.version {
             Version::V5 => login.with(id::SESSION_EXPIRY, seconds),
@@ -134,7 +134,7 @@ impl Login {
                 properties,
             } => {
                 wire.session_present = session_present;
-                wire.granted = properties;
+                wire.connack_properties = properties;
                 Ok(wire)
             }
             other => bail!("{:?} got {other:?}", self.client_id),
@@ -153,7 +153,7 @@ impl Login {
             bail!("no CONNACK, but {packet:?}")
         };
         ensure!(code > 0, "{:?} got in", self.client_id);
-        wire.end().await?;
+        wire.await_close().await?;
         Ok(code)
     }
 }

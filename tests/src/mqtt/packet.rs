@@ -77,7 +77,7 @@ impl Publish {
 
     /// Returns the payload as text, or a placeholder if it is not UTF-8.
     #[must_use]
-    pub fn said(&self) -> &str {
+    pub fn payload_text(&self) -> &str {
         std::str::from_utf8(&self.payload).unwrap_or("(no text)")
     }
 

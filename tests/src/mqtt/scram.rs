@@ -16,7 +16,7 @@ const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
 /// AUTH reason code "Continue authentication".
 pub const CONTINUE: u8 = 0x18;
 /// AUTH reason code "Re-authenticate".
-pub const AGAIN: u8 = 0x19;
+pub const REAUTHENTICATE: u8 = 0x19;
 
 /// Credentials of a SCRAM client.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ impl Scram {
 
     /// Returns the client-first message, for CONNECT or AUTH.
     #[must_use]
-    pub fn first(&self) -> String {
+    pub fn client_first(&self) -> String {
         format!("{HEADER}n={},r={NONCE}", self.user)
     }
 
@@ -65,14 +65,14 @@ impl Scram {
         let mac = |key: &[u8], text: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text);
         let client_key = mac(&salted, b"Client Key");
         let stored_key = digest::digest(&digest::SHA256, client_key.as_ref());
-        let unproved = format!("c={},r={nonce}", BASE64.encode(HEADER.as_bytes()));
-        let all = format!("n={},r={NONCE},{challenge},{unproved}", self.user);
-        let signature = mac(stored_key.as_ref(), all.as_bytes());
+        let without_proof = format!("c={},r={nonce}", BASE64.encode(HEADER.as_bytes()));
+        let auth_message = format!("n={},r={NONCE},{challenge},{without_proof}", self.user);
+        let signature = mac(stored_key.as_ref(), auth_message.as_bytes());
         let pairs = client_key.as_ref().iter().zip(signature.as_ref());
         let proof: Vec<u8> = pairs.map(|(a, b)| a ^ b).collect();
-        let server = mac(mac(&salted, b"Server Key").as_ref(), all.as_bytes());
+        let server = mac(mac(&salted, b"Server Key").as_ref(), auth_message.as_bytes());
         Ok((
-            format!("{unproved},p={}", BASE64.encode(&proof)),
+            format!("{without_proof},p={}", BASE64.encode(&proof)),
             format!("v={}", BASE64.encode(server.as_ref())),
         ))
     }
@@ -81,17 +81,17 @@ impl Scram {
     #[must_use]
     pub fn login(&self, client_id: &str) -> Login {
         let login = Login::v5(client_id).with(id::AUTH_METHOD, METHOD);
-        login.with(id::AUTH_DATA, self.first().as_str())
+        login.with(id::AUTH_DATA, self.client_first().as_str())
     }
 
     /// Reads the next challenge and sends the proof. Returns the expected server-final message.
     ///
     /// # Errors
     /// No challenge arrives.
-    pub async fn answer(&self, wire: &mut Wire) -> Result<String> {
-        let (proof, wanted) = self.prove(&challenge(wire).await?)?;
+    pub async fn respond(&self, wire: &mut Wire) -> Result<String> {
+        let (proof, server_final) = self.prove(&challenge(wire).await?)?;
         wire.send(auth(CONTINUE, METHOD, &proof)).await?;
-        Ok(wanted)
+        Ok(server_final)
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{Packet, Properties, Publish, Version, frame, id, text};
-use crate::wire::PATIENCE;
+use crate::wire::WAIT_TIMEOUT;
 
 /// A raw MQTT connection. It acknowledges messages only on request. Dropping it closes the socket without DISCONNECT.
 #[derive(Debug)]
@@ -19,12 +19,12 @@ pub struct Wire {
     version: Version,
     /// Session Present flag of the CONNACK.
     pub session_present: bool,
-    pub granted: Properties,
+    pub connack_properties: Properties,
     last_packet_id: u16,
     /// Topic aliases assigned by the server.
     aliases: HashMap<u32, String>,
     /// Messages received while waiting for another packet.
-    early: VecDeque<Publish>,
+    buffered: VecDeque<Publish>,
 }
 
 impl Wire {
@@ -39,17 +39,17 @@ impl Wire {
             stream: BufReader::new(stream),
             version,
             session_present: false,
-            granted: Properties::default(),
+            connack_properties: Properties::default(),
             last_packet_id: 0,
             aliases: HashMap::new(),
-            early: VecDeque::new(),
+            buffered: VecDeque::new(),
         })
     }
 
     /// # Errors
     /// The connection is closed.
     pub async fn send(&mut self, bytes: impl AsRef<[u8]>) -> Result<()> {
-        timeout(PATIENCE, self.stream.write_all(bytes.as_ref()))
+        timeout(WAIT_TIMEOUT, self.stream.write_all(bytes.as_ref()))
             .await
             .context("the server does not read")??;
         Ok(())
@@ -60,7 +60,7 @@ impl Wire {
     /// # Errors
     /// Nothing arrives within [`WAIT_TIMEOUT`], or the packet is malformed.
     pub async fn next(&mut self) -> Result<Option<Packet>> {
-        timeout(PATIENCE, self.read())
+        timeout(WAIT_TIMEOUT, self.read())
             .await
             .context("the server says nothing")?
     }
@@ -68,7 +68,7 @@ impl Wire {
     async fn read(&mut self) -> Result<Option<Packet>> {
         let first = match self.stream.read_u8().await {
             Ok(first) => first,
-            Err(error) if is_end(error.kind()) => return Ok(None),
+            Err(error) if is_closed(error.kind()) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
         let (mut length, mut shift) = (0, 0);
@@ -85,13 +85,13 @@ impl Wire {
         self.stream.read_exact(&mut body).await?;
         let mut packet = Packet::decode(first, &body, self.version)?;
         if let Packet::Publish(publish) = &mut packet {
-            self.name(publish)?;
+            self.resolve_alias(publish)?;
         }
         Ok(Some(packet))
     }
 
     /// Records a new topic alias, or fills in the topic of a known one.
-    fn name(&mut self, publish: &mut Publish) -> Result<()> {
+    fn resolve_alias(&mut self, publish: &mut Publish) -> Result<()> {
         if let Some(alias) = publish.properties.number(id::TOPIC_ALIAS) {
             if publish.topic.is_empty() {
                 publish.topic = self.aliases.get(&alias).context("an unknown alias")?.clone();
@@ -110,10 +110,10 @@ impl Wire {
     }
 
     /// Reads the next packet other than PUBLISH, buffering messages for [`Wire::message`].
-    async fn answer(&mut self) -> Result<Packet> {
+    async fn response(&mut self) -> Result<Packet> {
         loop {
             match self.packet().await? {
-                Packet::Publish(publish) => self.early.push_back(publish),
+                Packet::Publish(publish) => self.buffered.push_back(publish),
                 other => return Ok(other),
             }
         }
@@ -124,7 +124,7 @@ impl Wire {
     /// # Errors
     /// Another packet arrives, or the wait times out.
     pub async fn message(&mut self) -> Result<Publish> {
-        if let Some(publish) = self.early.pop_front() {
+        if let Some(publish) = self.buffered.pop_front() {
             return Ok(publish);
         }
         match self.packet().await? {
@@ -151,10 +151,10 @@ impl Wire {
         let mut payloads = Vec::new();
         loop {
             let publish = self.take().await?;
-            if publish.said() == last {
+            if publish.payload_text() == last {
                 return Ok(payloads);
             }
-            payloads.push(publish.said().to_owned());
+            payloads.push(publish.payload_text().to_owned());
         }
     }
 
@@ -164,9 +164,9 @@ impl Wire {
     /// Another packet arrives, or the wait times out.
     pub async fn round_trip(&mut self) -> Result<Vec<Publish>> {
         self.send([0xC0, 0]).await?;
-        let answer = self.answer().await?;
-        ensure!(answer == Packet::Pong, "no PINGRESP, but {answer:?}");
-        Ok(self.early.drain(..).collect())
+        let response = self.response().await?;
+        ensure!(response == Packet::Pong, "no PINGRESP, but {response:?}");
+        Ok(self.buffered.drain(..).collect())
     }
 
     /// Completes the receiver's side of the message's QoS handshake.
@@ -200,7 +200,7 @@ impl Wire {
     /// # Errors
     /// Another packet arrives, or the wait times out.
     pub async fn expect_ack(&mut self, wanted_kind: u8, wanted_id: u16) -> Result<u8> {
-        match self.answer().await? {
+        match self.response().await? {
             Packet::Ack {
                 kind,
                 packet_id,
@@ -253,10 +253,10 @@ impl Wire {
     ///
     /// # Errors
     /// No matching SUBACK arrives.
-    pub async fn subscribe_with(&mut self, filter: &str, options: u8, with: Properties) -> Result<u8> {
+    pub async fn subscribe_with(&mut self, filter: &str, options: u8, properties: Properties) -> Result<u8> {
         let mut rest = text(filter);
         rest.push(options);
-        let codes = self.ask(8, with, &rest).await?;
+        let codes = self.request(8, properties, &rest).await?;
         ensure!(codes.len() == 1, "{codes:?} for one filter");
         Ok(codes[0])
     }
@@ -266,25 +266,25 @@ impl Wire {
     /// # Errors
     /// No matching UNSUBACK arrives.
     pub async fn unsubscribe(&mut self, filter: &str) -> Result<u8> {
-        let codes = self.ask(10, Properties::default(), &text(filter)).await?;
+        let codes = self.request(10, Properties::default(), &text(filter)).await?;
         Ok(codes.first().copied().unwrap_or(0))
     }
 
     /// Sends SUBSCRIBE (8) or UNSUBSCRIBE (10), and returns the reason codes of the acknowledgement.
-    async fn ask(&mut self, kind: u8, with: Properties, rest: &[u8]) -> Result<Vec<u8>> {
-        let asked = self.packet_id();
-        let mut body = asked.to_be_bytes().to_vec();
+    async fn request(&mut self, kind: u8, properties: Properties, rest: &[u8]) -> Result<Vec<u8>> {
+        let request_id = self.packet_id();
+        let mut body = request_id.to_be_bytes().to_vec();
         if self.version == Version::V5 {
-            body.extend(with.encode());
+            body.extend(properties.encode());
         }
         body.extend(rest);
         self.send(frame(kind << 4 | 2, &body)).await?;
-        match self.answer().await? {
+        match self.response().await? {
             Packet::Codes {
-                kind: answered,
+                kind: response_kind,
                 packet_id,
                 codes,
-            } if (answered, packet_id) == (kind + 1, asked) => Ok(codes),
+            } if (response_kind, packet_id) == (kind + 1, request_id) => Ok(codes),
             other => bail!("packet {kind} was answered with {other:?}"),
         }
     }
@@ -303,7 +303,7 @@ impl Wire {
     /// The server keeps the connection open, or sends its own DISCONNECT.
     pub async fn disconnect_with(mut self, rest: &[u8]) -> Result<()> {
         self.send(frame(0xE0, rest)).await?;
-        let code = self.end().await?;
+        let code = self.await_close().await?;
         ensure!(code.is_none(), "DISCONNECT was answered with {code:?}");
         Ok(())
     }
@@ -312,7 +312,7 @@ impl Wire {
     ///
     /// # Errors
     /// A packet is malformed, or the connection stays open.
-    pub async fn end(&mut self) -> Result<Option<u8>> {
+    pub async fn await_close(&mut self) -> Result<Option<u8>> {
         let mut reason = None;
         while let Some(packet) = self.next().await? {
             if let Packet::Disconnect { code, .. } = packet {
@@ -323,7 +323,7 @@ impl Wire {
     }
 }
 
-fn is_end(kind: ErrorKind) -> bool {
+fn is_closed(kind: ErrorKind) -> bool {
     // A server that closes with unread input resets the connection.
     matches!(
         kind,

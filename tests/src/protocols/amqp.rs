@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 
 use super::message::HeaderNames;
 use super::{Client, Endpoint, Message, Property, Protocol, block_on, text, unique_name};
-use crate::amqp::{self, Delivery, Event, Login, long, short};
+use crate::amqp::{self, Delivery, Event, Login, write_long_string, write_short_string};
 use crate::cursor::Cursor;
 
 const HEADERS: HeaderNames = &[(Property::Key, "Kafka-Key")];
@@ -162,7 +162,7 @@ impl Client for Amqp {
 /// Encodes the fields that most methods start with: a reserved short, names and flags.
 fn fields(names: &[&str], flags: u8) -> Vec<u8> {
     let mut out = vec![0, 0];
-    names.iter().for_each(|name| short(&mut out, name));
+    names.iter().for_each(|name| write_short_string(&mut out, name));
     out.push(flags);
     out
 }
@@ -170,20 +170,20 @@ fn fields(names: &[&str], flags: u8) -> Vec<u8> {
 fn encode_table(out: &mut Vec<u8>, entries: &[(&str, impl AsRef<[u8]>)]) {
     let mut table = Vec::new();
     for (name, value) in entries {
-        short(&mut table, name);
+        write_short_string(&mut table, name);
         let mut field = Vec::new();
         // These two headers are arrays of routing keys.
         let is_array = matches!(*name, "CC" | "BCC");
         field.push(b'S');
-        long(&mut field, value.as_ref());
+        write_long_string(&mut field, value.as_ref());
         if is_array {
             table.push(b'A');
-            long(&mut table, &field);
+            write_long_string(&mut table, &field);
         } else {
             table.extend(field);
         }
     }
-    long(out, &table);
+    write_long_string(out, &table);
 }
 
 fn property(flag: u16) -> Option<Property> {

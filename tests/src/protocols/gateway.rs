@@ -15,7 +15,7 @@ pub struct Gateway {
     http: http::Client,
     protocol: Protocol,
     /// The URL and cursor of each subscription.
-    reads: Vec<(String, String)>,
+    subscriptions: Vec<(String, String)>,
     unread: Vec<Message>,
 }
 
@@ -27,7 +27,7 @@ impl Gateway {
             endpoint: endpoint.clone(),
             http,
             protocol,
-            reads: Vec::new(),
+            subscriptions: Vec::new(),
             unread: Vec::new(),
         }
     }
@@ -128,12 +128,12 @@ impl Gateway {
 
     /// Subscribes to a URL that ends in a query.
     fn listen(&mut self, url: String) -> Result<()> {
-        self.reads.push((url, String::new()));
-        self.read(self.reads.len() - 1, "0")
+        self.subscriptions.push((url, String::new()));
+        self.read(self.subscriptions.len() - 1, "0")
     }
 
     fn read(&mut self, index: usize, wait: &str) -> Result<()> {
-        let (url, cursor) = &mut self.reads[index];
+        let (url, cursor) = &mut self.subscriptions[index];
         let batch = self
             .http
             .get(&format!("{url}&keep=2m&max=100&wait={wait}&after={cursor}"))?
@@ -227,7 +227,7 @@ impl Client for Gateway {
         while self.unread.is_empty() && Instant::now() < deadline {
             // Read in reverse: a test subscribes to its end-marker (sentinel) subject first, and that message must be returned
             // last.
-            (0..self.reads.len())
+            (0..self.subscriptions.len())
                 .rev()
                 .try_for_each(|index| self.read(index, "200ms"))?;
         }

@@ -27,7 +27,7 @@ pub use self::message::{Message, Property};
 pub use self::mqtt::Mqtt;
 pub use self::nats::Nats;
 pub use self::stomp::Stomp;
-use crate::wire::PATIENCE;
+use crate::wire::WAIT_TIMEOUT;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -92,7 +92,7 @@ pub trait Client: Send {
     fn send(&mut self, address: &str, message: &Message) -> Result<()>;
 
     fn receive(&mut self) -> Result<Message> {
-        let message = self.poll(PATIENCE)?;
+        let message = self.poll(WAIT_TIMEOUT)?;
         message.ok_or_else(|| timed_out("no message arrived"))
     }
 }

@@ -35,7 +35,7 @@ impl Mqtt {
 
     /// Starts or resumes a persistent session.
     pub fn session(endpoint: &Endpoint, name: &str) -> Result<Self> {
-        Self::login(endpoint, Login::v5(name).keeping_for(u32::MAX))
+        Self::login(endpoint, Login::v5(name).persistent_for(u32::MAX))
     }
 
     pub fn with_will(endpoint: &Endpoint, subject: &str, message: &Message) -> Result<Self> {
@@ -105,7 +105,7 @@ impl Client for Mqtt {
         };
         // The next poll reports a broken connection; this message has been received.
         let _ = block_on(self.endpoint.timeout, self.wire.acknowledge(&publish));
-        let mut message = Message::new(publish.said());
+        let mut message = Message::new(publish.payload_text());
         message.subject = publish.topic.replace('/', ".");
         message.redelivered = publish.dup;
         for (property, id) in FIELDS {

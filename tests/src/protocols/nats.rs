@@ -11,7 +11,7 @@ use super::message::HeaderNames;
 use super::{
     Client, Endpoint, Message, Property, Protocol, block_on, none_on_timeout, split, text, unique_name,
 };
-use crate::jetstream::{consumer_config, publication, stream_config};
+use crate::jetstream::{consumer_config, encode_publish, stream_config};
 use crate::wire::{self, Frame, Wire};
 
 pub(super) const HEADERS: HeaderNames = &[
@@ -56,7 +56,7 @@ impl Nats {
     pub fn request(&mut self, subject: &str, message: &Message) -> Result<String> {
         let sid = unique_name();
         let inbox = format!("_INBOX.{sid}");
-        let request = publication(
+        let request = encode_publish(
             subject,
             &inbox,
             &message.text_headers(HEADERS)?,
@@ -169,7 +169,7 @@ impl Client for Nats {
 
     fn publish(&mut self, subject: &str, message: &Message) -> Result<()> {
         let reply = message.get(Property::ReplyTo).unwrap_or_default();
-        self.flush(publication(
+        self.flush(encode_publish(
             subject,
             &reply,
             &message.text_headers(HEADERS)?,
@@ -195,7 +195,7 @@ impl Client for Nats {
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}.{name}", split(filter).0);
         let body = json!({"batch": PULL_BATCH, "expires": PULL_EXPIRY.as_nanos() as u64});
         self.pull = Some(Pull {
-            request: publication(&subject, &self.inbox()?, &[], body.to_string().as_bytes()),
+            request: encode_publish(&subject, &self.inbox()?, &[], body.to_string().as_bytes()),
             remaining: 0,
             expires: Instant::now(),
         });

@@ -53,7 +53,7 @@ impl Stomp {
 
     /// Sends a frame and waits for its receipt.
     pub fn command(&mut self, command: &str, headers: &[(&str, &str)]) -> Result<()> {
-        self.client.ask(command, headers, "")
+        self.client.send_with_receipt(command, headers, "")
     }
 }
 
@@ -106,7 +106,7 @@ impl Client for Stomp {
     fn send(&mut self, address: &str, message: &Message) -> Result<()> {
         let mut headers = message.text_headers(HEADERS)?;
         headers.insert(0, ("destination", address));
-        self.client.ask("SEND", &headers, &message.body)
+        self.client.send_with_receipt("SEND", &headers, &message.body)
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
 /// A process's combined stdout and stderr, collected by one thread per pipe.
 #[derive(Debug, Default)]
@@ -50,11 +50,11 @@ impl Log {
     }
 
     /// Waits until `check` returns a value. Fails if the process closes its output or the wait times out.
-    pub(super) fn wait<T>(&self, look: impl Fn(&LogState) -> Option<T>) -> Result<T> {
-        let deadline = Instant::now() + PATIENCE;
+    pub(super) fn wait<T>(&self, check: impl Fn(&LogState) -> Option<T>) -> Result<T> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut state = self.state();
         loop {
-            if let Some(found) = look(&state) {
+            if let Some(found) = check(&state) {
                 return Ok(found);
             }
             if state.open_streams == 0 {
@@ -62,7 +62,7 @@ impl Log {
             }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(anyhow!("waited {PATIENCE:?} in vain"));
+                return Err(anyhow!("waited {WAIT_TIMEOUT:?} in vain"));
             }
             state = self
                 .changed

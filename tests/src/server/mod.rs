@@ -18,10 +18,10 @@ use tempfile::TempDir;
 use self::log::Log;
 
 /// Default limit for waits in tests, such as for a process to become ready or to exit.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum delay between checks for the ports file. New log output triggers a check sooner.
-const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Condition that marks a process as ready.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ pub struct Launch {
     program: PathBuf,
     arguments: Vec<OsString>,
     environment: Vec<(OsString, OsString)>,
-    folder: TempDir,
+    dir: TempDir,
     ready: Ready,
 }
 
@@ -52,7 +52,7 @@ impl Launch {
             program: program.to_path_buf(),
             arguments: Vec::new(),
             environment: Vec::new(),
-            folder: TempDir::with_prefix("mainstem-test-")?,
+            dir: TempDir::with_prefix("mainstem-test-")?,
             ready: Ready::LogLine(ready_line.to_owned()),
         })
     }
@@ -65,18 +65,18 @@ impl Launch {
     pub fn nats_server(program: &Path, config: &str) -> Result<Self> {
         let mut launch = Self::program(program, "Server is ready")?;
         launch.ready = Ready::PortsFile;
-        let file = launch.folder.path().join("server.conf");
+        let file = launch.dir.path().join("server.conf");
         std::fs::write(&file, config)?;
         if program.file_name().is_none_or(|name| name != "nats-server") {
             launch = launch.arg("nats-server");
         }
-        let folder = launch.folder.path().to_path_buf();
+        let dir = launch.dir.path().to_path_buf();
         Ok(launch
             .arg("-c")
             .arg(file)
             .args(["-a", "127.0.0.1", "-p", "-1"])
             .arg("--ports_file_dir")
-            .arg(folder))
+            .arg(dir))
     }
 
     /// Like [`Launch::nats_server`], with JetStream enabled and storing its data in the temporary directory.
@@ -85,7 +85,7 @@ impl Launch {
     /// The temporary directory or the configuration file cannot be written.
     pub fn jetstream(program: &Path, config: &str) -> Result<Self> {
         let launch = Self::nats_server(program, config)?;
-        let store = launch.folder().join("store");
+        let store = launch.dir().join("store");
         Ok(launch.arg("-js").arg("-sd").arg(store))
     }
 
@@ -97,12 +97,12 @@ impl Launch {
         // Resolve symbolic links: under another name, the binary would act as `nats-server`.
         let mut launch = Self::program(&std::fs::canonicalize(program)?, "Server is ready")?;
         launch.ready = Ready::PortsFile;
-        let folder = launch.folder.path().to_path_buf();
-        let file = folder.join("mainstem.yaml");
+        let dir = launch.dir.path().to_path_buf();
+        let file = dir.join("mainstem.yaml");
         std::fs::write(&file, yaml)?;
         Ok(launch
             .free_http_ports()
-            .env("MAINSTEM_PORTS_FILE_DIR", folder)
+            .env("MAINSTEM_PORTS_FILE_DIR", dir)
             .arg("serve")
             .arg("--config")
             .arg(file)
@@ -140,8 +140,8 @@ impl Launch {
 
     /// Returns the working directory of the process, which is deleted when the [`Server`] is dropped.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// Starts the process and waits until it is ready.
@@ -164,7 +164,7 @@ impl Launch {
         let mut child = Command::new(&self.program)
             .args(&self.arguments)
             .envs(self.environment.iter().cloned())
-            .current_dir(self.folder.path())
+            .current_dir(self.dir.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -231,8 +231,8 @@ impl Server {
     }
 
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        self.launch.folder()
+    pub fn dir(&self) -> &Path {
+        self.launch.dir()
     }
 
     /// Returns the process's stdout and stderr output so far.
@@ -320,9 +320,9 @@ impl Server {
 
     fn await_ports_file(&mut self) -> Result<Value> {
         let suffix = format!("_{}.ports", self.child.id());
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            if let Some(ports) = read_ports_file(self.launch.folder(), &suffix)? {
+            if let Some(ports) = read_ports_file(self.launch.dir(), &suffix)? {
                 return Ok(ports);
             }
             if let Some(status) = self.child.try_wait()? {
@@ -331,9 +331,9 @@ impl Server {
                 bail!("ended with {status} before it was ready");
             }
             if Instant::now() > deadline {
-                bail!("wrote no *{suffix} within {PATIENCE:?}");
+                bail!("wrote no *{suffix} within {WAIT_TIMEOUT:?}");
             }
-            self.log.wait_for_a_line(LOOK_INTERVAL);
+            self.log.wait_for_a_line(POLL_INTERVAL);
         }
     }
 }
@@ -348,8 +348,8 @@ impl Drop for Server {
 
 /// Parses the ports file; `None` while it is missing or partly written. A process that restarts in place removes and rewrites
 /// it.
-fn read_ports_file(folder: &Path, suffix: &str) -> Result<Option<Value>> {
-    for entry in std::fs::read_dir(folder)? {
+fn read_ports_file(dir: &Path, suffix: &str) -> Result<Option<Value>> {
+    for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         if path.to_string_lossy().ends_with(suffix) {
             return match std::fs::read(path) {
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_ready_when_its_log_says_so() {
+    fn a_process_is_ready_after_its_ready_line() {
         let server = shell("echo clients on 127.0.0.1:4222; echo is ready >&2; exec sleep 60")
             .start()
             .unwrap();
@@ -384,14 +384,14 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_ends_it() {
+    fn a_signal_terminates_the_process() {
         let mut server = shell("echo is ready; exec sleep 60").start().unwrap();
         server.signal(Signal::TERM).unwrap();
         assert!(!server.await_exit().unwrap().success());
     }
 
     #[test]
-    fn a_restart_keeps_the_folder() {
+    fn a_restart_keeps_the_directory() {
         let mut server = shell("cat mark; echo > mark kept; echo is ready; exec sleep 60")
             .start()
             .unwrap();
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_start_tells_what_was_logged() {
+    fn a_start_error_includes_the_log() {
         let error = shell("echo no such key >&2; exit 1").start().unwrap_err();
         assert!(format!("{error:#}").contains("no such key"), "{error:#}");
     }

@@ -6,7 +6,7 @@ use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
 use serde_json::Value;
 
-use super::operate::listed;
+use super::operate::run_json;
 use super::*;
 
 fn bench(server: &Server, protocol: &str, work: &str) -> Result<Value> {
@@ -26,7 +26,7 @@ fn a_backlog_is_measured() -> Result<()> {
     let report = bench(&server, "amqp", "backlog 5000")?;
     assert_eq!(report["count"], 5000);
     assert!(report["idle"]["resident_bytes_each"].is_f64(), "{report}");
-    assert_eq!(listed(&server, "queue ls")?, Value::Array(Vec::new()));
+    assert_eq!(run_json(&server, "queue ls")?, Value::Array(Vec::new()));
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::{start, start_cluster};
 use serde_json::json;
 
-use crate::operate::{listed, printed};
+use crate::operate::{run_json, run_ok};
 
 fn check(server: &Server, vhost: &str, checks: &[&str]) -> Result<()> {
     let url = format!("amqp://guest:guest@{}/{vhost}", address(server)?);
@@ -62,7 +62,7 @@ async fn unacknowledged_messages_come_first_after_a_kill() -> Result<()> {
     )?;
     holder.message()?;
     let second = holder.message()?;
-    holder.ask("ACK", &[("id", second.header("ack"))], "")?;
+    holder.send_with_receipt("ACK", &[("id", second.header("ack"))], "")?;
     server.restart(Signal::KILL)?;
     let mut client = Client::connect(address(&server)?).await?;
     client.consume("q", 10).await?;
@@ -98,13 +98,13 @@ async fn a_rejecting_policy_drops_no_queued_message() -> Result<()> {
     for body in ["0", "1", "2"] {
         ensure!(client.put("q", body).await?);
     }
-    printed(
+    run_ok(
         &server,
         "policy set p q max-length=1 overflow=reject-publish",
         &[],
     )?;
     ensure!(!client.put("q", "3").await?);
-    assert_eq!(listed(&server, "queue info q")?["messages_ready"], 3);
+    assert_eq!(run_json(&server, "queue info q")?["messages_ready"], 3);
     Ok(())
 }
 
@@ -122,17 +122,17 @@ fn an_import_creates_virtual_hosts_and_names_what_it_skips() -> Result<()> {
         "bindings": [{ "vhost": "eu/shop", "source": "amq.fanout", "destination": "strays" }],
     });
     for mut nodes in [vec![start("")?], start_cluster()?] {
-        std::fs::write(nodes[0].folder().join("all.json"), definitions.to_string())?;
-        let warnings = listed(&nodes[0], "definitions import all.json")?["warnings"].to_string();
+        std::fs::write(nodes[0].dir().join("all.json"), definitions.to_string())?;
+        let warnings = run_json(&nodes[0], "definitions import all.json")?["warnings"].to_string();
         ensure!(
             ["mover", "limits", "x-ha-policy"]
                 .iter()
                 .all(|what| warnings.contains(what)),
             "{warnings}"
         );
-        assert_eq!(listed(&nodes[0], "queue ls")?, json!([]));
-        if let [alone] = &mut nodes[..] {
-            alone.restart(Signal::KILL)?;
+        assert_eq!(run_json(&nodes[0], "queue ls")?, json!([]));
+        if let [standalone] = &mut nodes[..] {
+            standalone.restart(Signal::KILL)?;
         }
         nodes
             .iter()

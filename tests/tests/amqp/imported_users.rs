@@ -6,7 +6,7 @@ use mainstem_tests::stomp::start;
 use serde_json::json;
 use tokio::net::TcpStream;
 
-use crate::operate::printed;
+use crate::operate::run_ok;
 
 #[tokio::test]
 async fn imported_users_keep_their_passwords_and_rights() -> Result<()> {
@@ -21,11 +21,11 @@ async fn imported_users_keep_their_passwords_and_rights() -> Result<()> {
         ],
     });
     let first = start("")?;
-    std::fs::write(first.folder().join("rabbit.json"), definitions.to_string())?;
-    let server = start(&printed(&first, "definitions import rabbit.json", &[])?)?;
-    let at = address(&server)?;
+    std::fs::write(first.dir().join("rabbit.json"), definitions.to_string())?;
+    let server = start(&run_ok(&first, "definitions import rabbit.json", &[])?)?;
+    let addr = address(&server)?;
     let login =
-        async |name: &str| Client::login(TcpStream::connect(at).await?, Login::Plain(name, "test12")).await;
+        async |name: &str| Client::login(TcpStream::connect(addr).await?, Login::Plain(name, "test12")).await;
 
     let mut app = login("app").await?;
     app.confirm().await?;
@@ -42,12 +42,12 @@ async fn imported_users_keep_their_passwords_and_rights() -> Result<()> {
 }
 
 #[test]
-fn a_command_for_another_account_leaves_the_users_own_alone() -> Result<()> {
+fn a_command_for_another_account_is_denied_and_changes_nothing() -> Result<()> {
     let server = start(
         "auth:\n  accounts: [{name: LIVE}, {name: TEST}]\n  users: [{name: u, password: p, account: LIVE}]\n",
     )?;
     let run = |line: &str, account: &str| {
-        printed(
+        run_ok(
             &server,
             line,
             &["--user", "u", "--password", "p", "--account", account],

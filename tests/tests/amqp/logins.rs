@@ -26,11 +26,13 @@ fn yaml(authority: &Authority, tls: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_password_goes_by_tls() -> Result<()> {
+async fn password_login_works_only_over_tls() -> Result<()> {
     let authority = Authority::new()?;
     let server = start(&yaml(&authority, ""))?;
-    let at = address(&server)?;
-    let stream = authority.secure(TcpStream::connect(at).await?, None).await?;
+    let addr = address(&server)?;
+    let stream = authority
+        .connect_tls(TcpStream::connect(addr).await?, None)
+        .await?;
     let mut client = Client::login(stream, Login::Plain("alice", "secret")).await?;
     // Larger than one TLS record.
     let long = "long ".repeat(20_000);
@@ -39,7 +41,7 @@ async fn a_password_goes_by_tls() -> Result<()> {
     ensure!(client.put("q", &long).await?, "not stored");
     client.consume("q", 1).await?;
     ensure!(client.delivery().await?.body == long, "changed on its way");
-    let clear = Client::login(TcpStream::connect(at).await?, Login::Plain("alice", "secret")).await;
+    let clear = Client::login(TcpStream::connect(addr).await?, Login::Plain("alice", "secret")).await;
     ensure!(clear.is_err(), "served in clear text");
     Ok(())
 }
@@ -50,11 +52,11 @@ async fn a_certificate_names_the_user() -> Result<()> {
     let tls = "    verify_and_map: true\n";
     let users = "    - { name: CN=carol, certificate: true }\n";
     let server = start(&yaml(&authority, tls).replacen("amqp:\n", &format!("{users}amqp:\n"), 1))?;
-    let at = address(&server)?;
+    let addr = address(&server)?;
     let login = async |name: Option<&str>, login| {
         let identity = name.map(|name| authority.issue(name, None)).transpose()?;
         let stream = authority
-            .secure(TcpStream::connect(at).await?, identity.as_ref())
+            .connect_tls(TcpStream::connect(addr).await?, identity.as_ref())
             .await?;
         Client::login(stream, login).await
     };
@@ -76,10 +78,11 @@ async fn a_certificate_names_the_user() -> Result<()> {
 }
 
 #[tokio::test]
-async fn who_is_taken_out_of_the_configuration_is_cut() -> Result<()> {
+async fn a_removed_user_is_disconnected_on_reload() -> Result<()> {
     let server = start(USERS)?;
-    let at = address(&server)?;
-    let login = async |name| Client::login(TcpStream::connect(at).await?, Login::Plain(name, "secret")).await;
+    let addr = address(&server)?;
+    let login =
+        async |name| Client::login(TcpStream::connect(addr).await?, Login::Plain(name, "secret")).await;
     let (mut alice, mut bob) = (login("alice").await?, login("bob").await?);
     bob.declare("q").await?;
     alice.confirm().await?;
@@ -91,7 +94,7 @@ async fn who_is_taken_out_of_the_configuration_is_cut() -> Result<()> {
         .filter(|line| !line.contains("bob"))
         .collect::<Vec<_>>()
         .join("\n");
-    std::fs::write(server.folder().join("mainstem.yaml"), without_bob)?;
+    std::fs::write(server.dir().join("mainstem.yaml"), without_bob)?;
     server.signal(Signal::HUP)?;
     let text = format!("{:#}", bob.next().await.unwrap_err());
     ensure!(text.contains("CONNECTION_FORCED"), "{text}");

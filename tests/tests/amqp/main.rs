@@ -25,13 +25,13 @@ fn url(server: &Server) -> Result<String> {
 }
 
 #[test]
-fn pika_finds_a_broker_as_it_knows_it() -> Result<()> {
+fn pika_protocol_checks_pass() -> Result<()> {
     let server = start("")?;
     check_amqp(&url(&server)?, "all").with_context(|| format!("the broker wrote:\n{}", server.log()))
 }
 
 #[test]
-fn queues_do_what_pika_tells_them() -> Result<()> {
+fn pika_queue_checks_pass() -> Result<()> {
     let server = start("")?;
     check_amqp(&url(&server)?, "queues").with_context(|| format!("the broker wrote:\n{}", server.log()))
 }
@@ -54,7 +54,7 @@ fn celery_runs_tasks() -> Result<()> {
 }
 
 #[test]
-fn what_was_confirmed_and_declared_survives_a_kill() -> Result<()> {
+fn confirmed_messages_and_declarations_survive_a_kill() -> Result<()> {
     let mut server = start("")?;
     check_amqp(&url(&server)?, "store")?;
     server.restart(Signal::KILL)?;
@@ -75,7 +75,7 @@ fn each_node_of_three_serves_pika() -> Result<()> {
 
 /// Kills each node in turn, so that some runs kill the queue's leader.
 #[test]
-fn nothing_confirmed_is_lost_with_a_node() -> Result<()> {
+fn confirmed_messages_survive_a_node_failure() -> Result<()> {
     for (victim, max_priority) in [(0, 0), (1, 0), (2, 0), (0, 3), (1, 3), (2, 3)] {
         let nodes = start_cluster()?;
         let urls = nodes.iter().map(url).collect::<Result<Vec<_>>>()?;
@@ -89,8 +89,8 @@ fn nothing_confirmed_is_lost_with_a_node() -> Result<()> {
 
 /// Returns the bytes written to the Raft log since startup.
 fn written_bytes(server: &Server) -> Result<f64> {
-    let figures = watch::text(server, "/metrics")?;
-    let written = figures
+    let metrics = watch::text(server, "/metrics")?;
+    let written = metrics
         .lines()
         .find_map(|line| line.strip_prefix("mainstem_log_batch_bytes_sum "));
     Ok(written.context("what the log has taken")?.parse()?)
@@ -107,7 +107,7 @@ async fn a_message_for_many_queues_is_written_once() -> Result<()> {
     }
     client.confirm().await?;
     for _ in 0..40 {
-        client.publish_by("amq.direct", "all", &body).await?;
+        client.publish_to_exchange("amq.direct", "all", &body).await?;
         assert!(matches!(
             client.next().await?,
             amqp::Event::Confirm { is_stored: true, .. }

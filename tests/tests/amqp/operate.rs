@@ -9,79 +9,76 @@ use mainstem_tests::stomp::{self, start, start_cluster, start_cluster_with};
 use mainstem_tests::{binaries, watch};
 use serde_json::{Value, json};
 
-fn run(server: &Server, line: &str, more: &[&str]) -> Result<Output> {
+fn run(server: &Server, line: &str, extra_args: &[&str]) -> Result<Output> {
     // Resolve symbolic links: under another name, the binary would act as `nats-server`.
     let output = Command::new(std::fs::canonicalize(binaries::broker()?)?)
         .args(line.split(' '))
-        .args(more)
+        .args(extra_args)
         .args(["--server", &format!("nats://{}", server.nats_address()?)])
-        .current_dir(server.folder())
+        .current_dir(server.dir())
         .stdin(Stdio::null())
         .output()?;
     Ok(output)
 }
 
 /// Runs a CLI command that must succeed, and returns its stdout.
-pub(super) fn printed(server: &Server, line: &str, more: &[&str]) -> Result<String> {
-    let output = run(server, line, more)?;
-    let complained = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{line}: {complained}");
+pub(super) fn run_ok(server: &Server, line: &str, extra_args: &[&str]) -> Result<String> {
+    let output = run(server, line, extra_args)?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{line}: {stderr}");
     Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Runs a CLI command with `--json` and parses its output.
-pub(super) fn listed(server: &Server, line: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&printed(server, line, &["--json"])?)?)
+pub(super) fn run_json(server: &Server, line: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&run_ok(server, line, &["--json"])?)?)
 }
 
 /// Runs a CLI command that must fail, and returns its stderr.
-fn complaint(server: &Server, line: &str) -> Result<String> {
+fn run_failing(server: &Server, line: &str) -> Result<String> {
     let output = run(server, line, &[])?;
     ensure!(!output.status.success(), "{line} succeeds");
     Ok(String::from_utf8(output.stderr)?)
 }
 
 #[tokio::test]
-async fn queues_are_seen_and_steered() -> Result<()> {
+async fn the_cli_inspects_and_manages_queues() -> Result<()> {
     let server = start("")?;
-    printed(&server, "queue declare jobs --arg x-max-length=10", &[])?;
+    run_ok(&server, "queue declare jobs --arg x-max-length=10", &[])?;
     for body in ["a", "b", "c"] {
-        printed(&server, "queue publish jobs", &[body])?;
+        run_ok(&server, "queue publish jobs", &[body])?;
     }
     let mut client = Client::connect(address(&server)?).await?;
     client.consume("jobs", 1).await?;
     let message = client.delivery().await?;
     assert_eq!((&*message.body, message.redelivered), ("a", false));
-    let queue = &listed(&server, "queue ls")?[0];
+    let queue = &run_json(&server, "queue ls")?[0];
     let counts = ["messages_ready", "messages_unacknowledged", "consumers"].map(|name| queue[name].clone());
     assert_eq!(counts, [json!(2), json!(1), json!(1)], "{queue}");
     assert_eq!(queue["arguments"]["x-max-length"], 10, "{queue}");
-    let in_use = complaint(&server, "queue delete jobs --if-unused --force")?;
+    let in_use = run_failing(&server, "queue delete jobs --if-unused --force")?;
     ensure!(in_use.contains("in use"), "{in_use}");
     drop(client);
     // Without `--ack`, `queue get` leaves the messages in the queue, in order.
     watch::until_metric(&server, "mainstem_queue_unacknowledged_messages 0").await?;
     assert_eq!(
-        printed(&server, "queue get jobs -n 2", &[])?,
+        run_ok(&server, "queue get jobs -n 2", &[])?,
         "a (redelivered)\nb\n"
     );
     watch::until_metric(&server, "mainstem_queue_ready_messages 3").await?;
+    assert_eq!(run_ok(&server, "queue get jobs --ack", &[])?, "a (redelivered)\n");
     assert_eq!(
-        printed(&server, "queue get jobs --ack", &[])?,
-        "a (redelivered)\n"
-    );
-    assert_eq!(
-        listed(&server, "queue purge jobs --force")?,
+        run_json(&server, "queue purge jobs --force")?,
         json!({ "messages": 2 })
     );
-    printed(&server, "queue delete jobs --force", &[])?;
-    let gone = complaint(&server, "queue info jobs")?;
+    run_ok(&server, "queue delete jobs --force", &[])?;
+    let gone = run_failing(&server, "queue info jobs")?;
     ensure!(gone.contains("queue jobs not found"), "{gone}");
     Ok(())
 }
 
 #[tokio::test]
-async fn mistakes_are_named() -> Result<()> {
+async fn cli_errors_name_their_cause() -> Result<()> {
     let server = start("")?;
     for (line, what) in [
         ("queue delete nowhere --force", "no queue 'nowhere'"),
@@ -100,29 +97,29 @@ async fn mistakes_are_named() -> Result<()> {
         ("policy rm p", "policy \"p\" not found"),
         ("definitions import nothing.json", "cannot read nothing.json"),
     ] {
-        let said = complaint(&server, line)?;
-        ensure!(said.contains(what), "{line}: {said}");
+        let stderr = run_failing(&server, line)?;
+        ensure!(stderr.contains(what), "{line}: {stderr}");
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn exchanges_lead_where_they_are_bound() -> Result<()> {
+async fn the_cli_manages_exchanges_and_bindings() -> Result<()> {
     let server = start("")?;
-    printed(&server, "queue declare new", &[])?;
-    printed(&server, "exchange declare shop --type topic", &[])?;
-    printed(&server, "exchange bind shop new --key orders.*", &[])?;
-    let shop = listed(&server, "exchange info shop")?;
+    run_ok(&server, "queue declare new", &[])?;
+    run_ok(&server, "exchange declare shop --type topic", &[])?;
+    run_ok(&server, "exchange bind shop new --key orders.*", &[])?;
+    let shop = run_json(&server, "exchange info shop")?;
     assert_eq!(shop["type"], "topic");
     let binding = &shop["bindings"][0];
     assert_eq!(
         (&binding["destination"], &binding["routing_key"]),
         (&json!("new"), &json!("orders.*"))
     );
-    printed(&server, "exchange unbind shop new --key orders.*", &[])?;
-    assert_eq!(listed(&server, "exchange info shop")?["bindings"], json!([]));
-    printed(&server, "exchange delete shop --force", &[])?;
-    let names = listed(&server, "exchange ls")?;
+    run_ok(&server, "exchange unbind shop new --key orders.*", &[])?;
+    assert_eq!(run_json(&server, "exchange info shop")?["bindings"], json!([]));
+    run_ok(&server, "exchange delete shop --force", &[])?;
+    let names = run_json(&server, "exchange ls")?;
     ensure!(
         names
             .as_array()
@@ -154,26 +151,26 @@ const DEFINITIONS: &str = r#"{
 }"#;
 
 #[tokio::test]
-async fn definitions_of_rabbitmq_come_and_go() -> Result<()> {
+async fn rabbitmq_definitions_are_imported_and_exported() -> Result<()> {
     let server = start("")?;
-    std::fs::write(server.folder().join("rabbit.json"), DEFINITIONS)?;
+    std::fs::write(server.dir().join("rabbit.json"), DEFINITIONS)?;
     let output = run(&server, "definitions import rabbit.json", &[])?;
-    let (said, complained) = (
+    let (stdout, stderr) = (
         String::from_utf8(output.stdout)?,
         String::from_utf8(output.stderr)?,
     );
     ensure!(!output.status.success(), "one queue can not be made");
     ensure!(
-        complained.contains("queue wrong: ") && complained.contains("invalid arg 'x-expires'"),
-        "{complained}"
+        stderr.contains("queue wrong: ") && stderr.contains("invalid arg 'x-expires'"),
+        "{stderr}"
     );
     ensure!(
-        complained.contains("1 queues, 1 exchanges, 1 bindings and 1 policies"),
-        "{complained}"
+        stderr.contains("1 queues, 1 exchanges, 1 bindings and 1 policies"),
+        "{stderr}"
     );
     ensure!(
-        said.contains("- name: \"shop\"") && !said.contains("s3cret"),
-        "{said}"
+        stdout.contains("- name: \"shop\"") && !stdout.contains("s3cret"),
+        "{stdout}"
     );
     // The imported policy limits the queue, although the queue's own arguments set no limit.
     let mut client = Client::connect(address(&server)?).await?;
@@ -184,16 +181,16 @@ async fn definitions_of_rabbitmq_come_and_go() -> Result<()> {
         client.put("new", "c").await?,
     ];
     assert_eq!(stored, [true, true, false]);
-    assert_eq!(listed(&server, "queue info new")?["policy"], "short");
-    printed(&server, "policy rm short", &[])?;
+    assert_eq!(run_json(&server, "queue info new")?["policy"], "short");
+    run_ok(&server, "policy rm short", &[])?;
     ensure!(client.put("new", "c").await?, "the policy is gone");
 
-    printed(&server, "definitions export ours.json", &[])?;
-    let ours = std::fs::read_to_string(server.folder().join("ours.json"))?;
+    run_ok(&server, "definitions export ours.json", &[])?;
+    let ours = std::fs::read_to_string(server.dir().join("ours.json"))?;
     let other = start("")?;
-    std::fs::write(other.folder().join("ours.json"), &ours)?;
-    printed(&other, "definitions import ours.json", &[])?;
-    assert_eq!(printed(&other, "definitions export", &[])?, ours);
+    std::fs::write(other.dir().join("ours.json"), &ours)?;
+    run_ok(&other, "definitions import ours.json", &[])?;
+    assert_eq!(run_ok(&other, "definitions export", &[])?, ours);
     let (ours, theirs): (Value, Value) = (serde_json::from_str(&ours)?, serde_json::from_str(DEFINITIONS)?);
     for kind in ["exchanges", "bindings"] {
         assert_eq!(ours[kind], theirs[kind]);
@@ -203,40 +200,40 @@ async fn definitions_of_rabbitmq_come_and_go() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_policy_says_where_refused_messages_go() -> Result<()> {
+async fn a_policy_dead_letters_rejected_publishes() -> Result<()> {
     let server = start("")?;
-    printed(&server, "queue declare dead", &[])?;
-    printed(&server, "queue declare full", &[])?;
-    let letters = "dead-letter-exchange= dead-letter-routing-key=dead";
-    let line = format!("policy set p ^full max-length=1 overflow=reject-publish-dlx {letters}");
-    printed(&server, &line, &[])?;
+    run_ok(&server, "queue declare dead", &[])?;
+    run_ok(&server, "queue declare full", &[])?;
+    let dead_letter_args = "dead-letter-exchange= dead-letter-routing-key=dead";
+    let line = format!("policy set p ^full max-length=1 overflow=reject-publish-dlx {dead_letter_args}");
+    run_ok(&server, &line, &[])?;
     let mut client = Client::connect(address(&server)?).await?;
     client.confirm().await?;
     let stored = [client.put("full", "a").await?, client.put("full", "b").await?];
     assert_eq!(stored, [true, false]);
-    assert_eq!(printed(&server, "queue get dead --ack", &[])?, "b\n");
+    assert_eq!(run_ok(&server, "queue get dead --ack", &[])?, "b\n");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_policy_holds_on_all_nodes() -> Result<()> {
+async fn a_policy_applies_on_all_nodes() -> Result<()> {
     let nodes = start_cluster()?;
     for (node, queue) in nodes.iter().zip(["q0", "q1", "q2"]) {
-        printed(node, "queue declare", &[queue])?;
+        run_ok(node, "queue declare", &[queue])?;
     }
-    printed(
+    run_ok(
         &nodes[0],
         "policy set short ^q max-length=1 overflow=reject-publish",
         &[],
     )?;
-    printed(&nodes[1], "queue declare q3", &[])?;
+    run_ok(&nodes[1], "queue declare q3", &[])?;
     for (number, queue) in ["q0", "q1", "q2", "q3"].into_iter().enumerate() {
         let mut client = Client::connect(address(&nodes[(number + 1) % 3])?).await?;
         client.confirm().await?;
         let stored = [client.put(queue, "a").await?, client.put(queue, "b").await?];
         assert_eq!(stored, [true, false], "{queue}");
     }
-    let queues = listed(&nodes[2], "queue ls")?;
+    let queues = run_json(&nodes[2], "queue ls")?;
     let ready = queues
         .as_array()
         .into_iter()
@@ -247,13 +244,13 @@ async fn a_policy_holds_on_all_nodes() -> Result<()> {
 }
 
 #[test]
-fn a_queue_that_can_not_have_three_replicas_does_not_get_one_instead() -> Result<()> {
+fn a_queue_too_large_to_replicate_does_not_fall_back_to_one_replica() -> Result<()> {
     let nodes = start_cluster_with(&binaries::broker()?, "streams: { max_store: 10MB }")?;
     let declare = "queue declare q --arg x-queue-type=stream --arg x-max-length-bytes=";
-    let complained = complaint(&nodes[0], &format!("{declare}15000000"))?;
-    ensure!(complained.contains("insufficient storage"), "{complained}");
-    printed(&nodes[0], &format!("{declare}5000000"), &[])?;
-    let info = listed(&nodes[0], "stream info $QUEUE_q")?;
+    let stderr = run_failing(&nodes[0], &format!("{declare}15000000"))?;
+    ensure!(stderr.contains("insufficient storage"), "{stderr}");
+    run_ok(&nodes[0], &format!("{declare}5000000"), &[])?;
+    let info = run_json(&nodes[0], "stream info $QUEUE_q")?;
     assert_eq!(info["config"]["num_replicas"], 3, "{info}");
     Ok(())
 }
@@ -281,7 +278,7 @@ async fn connections_are_listed() -> Result<()> {
 }
 
 #[test]
-fn who_reads_a_queue_by_stomp_is_told_through_any_node_that_it_is_deleted() -> Result<()> {
+fn stomp_consumers_on_all_nodes_get_an_error_when_their_queue_is_deleted() -> Result<()> {
     for nodes in [vec![start("")?], start_cluster()?] {
         let mut readers = Vec::new();
         for node in &nodes {
@@ -295,16 +292,19 @@ fn who_reads_a_queue_by_stomp_is_told_through_any_node_that_it_is_deleted() -> R
                 readers.push(reader);
             }
         }
-        printed(&nodes[0], "queue delete q --force", &[])?;
+        run_ok(&nodes[0], "queue delete q --force", &[])?;
         for mut reader in readers {
-            let told = loop {
+            let error_frame = loop {
                 match reader.frame()? {
                     frame if frame.command == "MESSAGE" => {}
                     frame => break frame,
                 }
             };
-            assert_eq!(told.command, "ERROR");
-            assert!(told.header("message").contains("was deleted"), "{told:?}");
+            assert_eq!(error_frame.command, "ERROR");
+            assert!(
+                error_frame.header("message").contains("was deleted"),
+                "{error_frame:?}"
+            );
         }
     }
     Ok(())

@@ -4,7 +4,7 @@ use mainstem_tests::operator::until;
 use mainstem_tests::stomp::start_cluster_with;
 use tokio::net::TcpStream;
 
-use super::operate::{listed, printed};
+use super::operate::{run_json, run_ok};
 use super::*;
 
 const OPEN: &str = "publish: { deny: [$SYS.>] }";
@@ -22,7 +22,7 @@ async fn reload(nodes: &[Server], guest: &str) -> Result<()> {
     for node in nodes {
         let reloads = || node.log().matches("Reloaded server configuration").count();
         let before = reloads();
-        std::fs::write(node.folder().join("mainstem.yaml"), config(guest))?;
+        std::fs::write(node.dir().join("mainstem.yaml"), config(guest))?;
         node.signal(Signal::HUP)?;
         until("the reload is done", async || {
             Ok((reloads() > before).then_some(()))
@@ -73,11 +73,11 @@ async fn declare_routes(node: &Server, user: &str) -> Result<()> {
         "exchange bind amq.fanout unrouted",
         "exchange bind amq.topic bound --key hr.#",
     ] {
-        printed(node, line, &["--user", user, "--password", "p"])?;
+        run_ok(node, line, &["--user", user, "--password", "p"])?;
     }
     let mut client = stomp_as(node, user)?;
     client.subscribe("0", "/topic/hr.*", "client", &DURABLE)?;
-    client.ask("DISCONNECT", &[], "")
+    client.send_with_receipt("DISCONNECT", &[], "")
 }
 
 /// Sends a message down each route.
@@ -85,7 +85,7 @@ async fn publish(node: &Server, body: &str) -> Result<()> {
     let mut client = amqp_as(node, "admin").await?;
     client.confirm().await?;
     for (exchange, key) in [("amq.topic", "hr.pay"), ("x", ""), ("", "dying")] {
-        client.publish_by(exchange, key, body).await?;
+        client.publish_to_exchange(exchange, key, body).await?;
         assert!(matches!(
             client.next().await?,
             amqp::Event::Confirm { is_stored: true, .. }
@@ -114,7 +114,7 @@ fn first_bodies(node: &Server, queue: &str, count: usize) -> Result<Vec<String>>
     client.bodies(count)
 }
 
-async fn suspend_and_resume(mut nodes: Vec<Server>, is_inherited: bool) -> Result<()> {
+async fn suspend_and_resume(mut nodes: Vec<Server>, is_taken_over: bool) -> Result<()> {
     let last = nodes.len() - 1;
     declare_routes(&nodes[0], "guest").await?;
     reload(&nodes, REVOKED).await?;
@@ -128,11 +128,11 @@ async fn suspend_and_resume(mut nodes: Vec<Server>, is_inherited: bool) -> Resul
     await_suspended(&nodes[last], 4).await?;
     assert_eq!(amqp_as(&nodes[0], "admin").await?.declare("dead").await?, 0);
 
-    match is_inherited {
+    match is_taken_over {
         true => declare_routes(&nodes[0], "heir").await?,
         false => reload(&nodes, OPEN).await?,
     }
-    if last == 0 && is_inherited {
+    if last == 0 && is_taken_over {
         nodes[0].restart(Signal::KILL)?;
     }
     await_suspended(&nodes[last], 0).await?;
@@ -158,7 +158,7 @@ async fn another_user_takes_over_suspended_routes() -> Result<()> {
 }
 
 #[tokio::test]
-async fn owners_hold_on_every_node() -> Result<()> {
+async fn route_ownership_applies_on_every_node() -> Result<()> {
     suspend_and_resume(
         start_cluster_with(&mainstem_tests::binaries::broker()?, &config(OPEN))?,
         true,
@@ -171,8 +171,8 @@ async fn open_transactions_and_live_wildcards_follow_a_reload() -> Result<()> {
     let nodes = [start(&config(OPEN))?];
     let node = &nodes[0];
     let (mut by_amqp, mut by_stomp) = (amqp_as(node, "guest").await?, stomp_as(node, "guest")?);
-    by_stomp.ask("BEGIN", &[("transaction", "t")], "")?;
-    by_stomp.ask(
+    by_stomp.send_with_receipt("BEGIN", &[("transaction", "t")], "")?;
+    by_stomp.send_with_receipt(
         "SEND",
         &[("destination", "/queue/dead"), ("transaction", "t")],
         "late",
@@ -192,7 +192,7 @@ async fn open_transactions_and_live_wildcards_follow_a_reload() -> Result<()> {
             .to_string()
             .starts_with("ACCESS_REFUSED")
     );
-    assert_denied(by_stomp.ask("COMMIT", &[("transaction", "t")], ""));
+    assert_denied(by_stomp.send_with_receipt("COMMIT", &[("transaction", "t")], ""));
     assert_eq!(amqp_as(node, "admin").await?.declare("dead").await?, 0);
     let mut admin = stomp_as(node, "admin")?;
     admin.put("/topic/hr.pay", "denied")?;
@@ -212,18 +212,18 @@ fn assert_denied(outcome: Result<()>) {
 fn stomp_creates_no_queue_without_configure() -> Result<()> {
     let node = start(&config("configure: { allow: [] }"))?;
     let guest = || stomp_as(&node, "guest");
-    printed(&node, "queue declare there", &[])?;
+    run_ok(&node, "queue declare there", &[])?;
     guest()?.put("/queue/there", "allowed")?;
     assert_denied(guest()?.put("/queue/new", ""));
-    for (destination, more) in [
+    for (destination, extra_headers) in [
         ("/queue/new", &[][..]),
         ("/exchange/amq.fanout", &[]),
         ("/topic/a", &DURABLE[..1]),
     ] {
-        assert_denied(guest()?.subscribe("0", destination, "auto", more));
+        assert_denied(guest()?.subscribe("0", destination, "auto", extra_headers));
     }
     assert_denied(stomp_as(&node, "admin")?.put("/queue/amq.delay.64", ""));
-    assert_eq!(listed(&node, "queue ls")?.as_array().map(Vec::len), Some(1));
+    assert_eq!(run_json(&node, "queue ls")?.as_array().map(Vec::len), Some(1));
     Ok(())
 }
 
@@ -238,7 +238,7 @@ async fn a_policy_does_not_carry_dead_letters_past_a_deny_rule() -> Result<()> {
     for key in ["dead", "allowed"] {
         guest.declare(key).await?;
         guest.bind("mine", key).await?;
-        guest.publish_by("amq.direct", key, key).await?;
+        guest.publish_to_exchange("amq.direct", key, key).await?;
     }
     assert_eq!(first_bodies(&node, "allowed", 1)?, ["allowed"]);
     assert_eq!(guest.declare("dead").await?, 0);
@@ -248,7 +248,7 @@ async fn a_policy_does_not_carry_dead_letters_past_a_deny_rule() -> Result<()> {
 #[test]
 fn expensive_patterns_are_refused() -> Result<()> {
     let node = start("")?;
-    printed(&node, "exchange declare t --type topic", &[])?;
+    run_ok(&node, "exchange declare t --type topic", &[])?;
     let (key, like) = (
         format!("/exchange/t/{}b", "#.a.".repeat(60)),
         format!("h LIKE '%{}b%'", "a_".repeat(4_000)),

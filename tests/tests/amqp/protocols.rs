@@ -41,8 +41,8 @@ async fn a_confirm_waits_for_the_stream_that_captures_the_key() -> Result<()> {
 }
 
 /// Time to wait for a delivery before publishing again, up to `MAX_ATTEMPTS` times.
-const PAUSE: Duration = Duration::from_millis(100);
-const TRIES: usize = 100;
+const DELIVERY_WAIT: Duration = Duration::from_millis(100);
+const MAX_ATTEMPTS: usize = 100;
 
 #[test]
 fn keys_of_amq_topic_are_live_subjects() -> Result<()> {
@@ -58,9 +58,9 @@ fn keys_of_amq_topic_are_live_subjects() -> Result<()> {
     reader.subscribe("stored", "/amq/queue/py.live", "auto", &[])?;
     assert_eq!(reader.message()?.body, "from pika");
     // A binding captures other protocols' publishes only after a short delay, so retry.
-    for _ in 0..TRIES {
+    for _ in 0..MAX_ATTEMPTS {
         sender.put("/topic/py.live.b", "from stomp")?;
-        if reader.stays_silent(PAUSE).is_err() {
+        if reader.stays_silent(DELIVERY_WAIT).is_err() {
             assert_eq!(reader.message()?.body, "from stomp");
             return Ok(());
         }

@@ -2,7 +2,7 @@
 
 use mainstem_tests::operator::until;
 
-use super::operate::{listed, printed};
+use super::operate::{run_json, run_ok};
 use super::*;
 
 fn connect(server: &Server) -> Result<Client> {
@@ -10,28 +10,28 @@ fn connect(server: &Server) -> Result<Client> {
 }
 
 fn queue_count(server: &Server) -> Result<usize> {
-    let queues = listed(server, "queue ls")?;
+    let queues = run_json(server, "queue ls")?;
     Ok(queues.as_array().context("no list")?.len())
 }
 
 #[tokio::test]
-async fn what_is_sent_to_an_exchange_goes_to_its_queues_and_subscribers() -> Result<()> {
+async fn an_exchange_routes_to_its_queues_and_subscribers() -> Result<()> {
     for nodes in [vec![start("")?], start_cluster()?] {
         let (first, last) = (&nodes[0], &nodes[nodes.len() - 1]);
-        printed(first, "exchange declare shop --type topic", &[])?;
-        printed(first, "queue declare all", &[])?;
-        printed(first, "exchange bind shop all --key #", &[])?;
+        run_ok(first, "exchange declare shop --type topic", &[])?;
+        run_ok(first, "queue declare all", &[])?;
+        run_ok(first, "exchange bind shop all --key #", &[])?;
         let (mut reader, mut sender) = (connect(first)?, connect(last)?);
         reader.subscribe("0", "/exchange/shop/#.new", "auto", &[])?;
 
         sender.put("/exchange/shop/orders.old", "1")?;
         sender.put("/exchange/amq.direct/nobody", "for nobody")?;
-        sender.ask("BEGIN", &[("transaction", "t")], "")?;
-        let within = [("destination", "/exchange/shop/orders.new"), ("transaction", "t")];
-        sender.send("SEND", &within, "2")?;
-        sender.ask("COMMIT", &[("transaction", "t")], "")?;
+        sender.send_with_receipt("BEGIN", &[("transaction", "t")], "")?;
+        let tx_headers = [("destination", "/exchange/shop/orders.new"), ("transaction", "t")];
+        sender.send("SEND", &tx_headers, "2")?;
+        sender.send_with_receipt("COMMIT", &[("transaction", "t")], "")?;
         let mut other = amqp::Client::connect(amqp::address(last)?).await?;
-        other.publish_by("shop", "books.new", "3").await?;
+        other.publish_to_exchange("shop", "books.new", "3").await?;
 
         for (key, body) in [("orders.new", "2"), ("books.new", "3")] {
             let message = reader.message()?;
@@ -44,20 +44,20 @@ async fn what_is_sent_to_an_exchange_goes_to_its_queues_and_subscribers() -> Res
         }
 
         assert_eq!(queue_count(first)?, 2);
-        reader.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
+        reader.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
         assert_eq!(queue_count(first)?, 1);
     }
     Ok(())
 }
 
 #[test]
-fn headers_are_routed_by() -> Result<()> {
+fn a_headers_exchange_routes_by_stomp_headers() -> Result<()> {
     let server = start("")?;
-    printed(&server, "queue declare books", &[])?;
-    printed(&server, "exchange bind amq.headers books --arg kind=book", &[])?;
+    run_ok(&server, "queue declare books", &[])?;
+    run_ok(&server, "exchange bind amq.headers books --arg kind=book", &[])?;
     let mut client = connect(&server)?;
     for kind in ["pen", "book"] {
-        client.ask(
+        client.send_with_receipt(
             "SEND",
             &[("destination", "/exchange/amq.headers"), ("kind", kind)],
             kind,
@@ -75,7 +75,7 @@ async fn only_the_queue_of_a_durable_subscription_outlives_its_client() -> Resul
     let mut client = connect(&server)?;
     client.subscribe("stays", to, "auto", &durable)?;
     client.subscribe("goes", to, "auto", &[])?;
-    client.ask("DISCONNECT", &[], "")?;
+    client.send_with_receipt("DISCONNECT", &[], "")?;
     let is_one = async || Ok((queue_count(&server)? == 1).then_some(()));
     until("the temporary queue is gone", is_one).await?;
 
@@ -83,13 +83,13 @@ async fn only_the_queue_of_a_durable_subscription_outlives_its_client() -> Resul
     client.put(to, "meanwhile")?;
     client.subscribe("stays", to, "auto", &durable)?;
     assert_eq!(client.message()?.body, "meanwhile");
-    client.ask("UNSUBSCRIBE", &[("id", "stays"), durable[0]], "")?;
+    client.send_with_receipt("UNSUBSCRIBE", &[("id", "stays"), durable[0]], "")?;
     assert_eq!(queue_count(&server)?, 0);
     Ok(())
 }
 
 #[test]
-fn what_is_not_there_or_not_allowed_is_refused() -> Result<()> {
+fn missing_or_forbidden_exchanges_are_refused() -> Result<()> {
     let rights = "{ allow: [$EXCHANGE.amq%2Efanout, $EXCHANGE.none] }";
     let user =
         format!("{{ name: a, password: p, permissions: {{ publish: {rights}, subscribe: {rights} }} }}");
@@ -123,14 +123,14 @@ fn a_message_for_many_queues_is_written_once() -> Result<()> {
     let mut server = start("")?;
     let (to, body) = ("/exchange/amq.fanout", "x".repeat(3 << 20));
     for number in 0..22 {
-        printed(&server, &format!("queue declare q{number}"), &[])?;
-        printed(&server, &format!("exchange bind amq.fanout q{number}"), &[])?;
+        run_ok(&server, &format!("queue declare q{number}"), &[])?;
+        run_ok(&server, &format!("exchange bind amq.fanout q{number}"), &[])?;
     }
     let mut client = connect(&server)?;
     client.put(to, &body)?;
-    client.ask("BEGIN", &[("transaction", "t")], "")?;
+    client.send_with_receipt("BEGIN", &[("transaction", "t")], "")?;
     client.send("SEND", &[("destination", to), ("transaction", "t")], &body)?;
-    client.ask("COMMIT", &[("transaction", "t")], "")?;
+    client.send_with_receipt("COMMIT", &[("transaction", "t")], "")?;
     let written = written_bytes(&server)?;
     assert!(written < 3.0 * body.len() as f64, "{written} bytes");
     server.restart(Signal::KILL)?;
@@ -143,19 +143,20 @@ fn a_message_for_many_queues_is_written_once() -> Result<()> {
 }
 
 #[tokio::test]
-async fn copies_of_one_message_have_a_bound() -> Result<()> {
+async fn per_queue_copies_of_a_message_are_limited() -> Result<()> {
     let server = start("")?;
     let (to, body) = ("/exchange/amq.fanout", "x".repeat(3 << 20));
-    let told = "-a x-max-length=9 -a x-overflow=reject-publish-dlx -a x-dead-letter-exchange=amq.direct";
+    let queue_args =
+        "-a x-max-length=9 -a x-overflow=reject-publish-dlx -a x-dead-letter-exchange=amq.direct";
     for number in 0..22 {
-        printed(&server, &format!("queue declare q{number} {told}"), &[])?;
-        printed(&server, &format!("exchange bind amq.fanout q{number}"), &[])?;
+        run_ok(&server, &format!("queue declare q{number} {queue_args}"), &[])?;
+        run_ok(&server, &format!("exchange bind amq.fanout q{number}"), &[])?;
     }
-    for more in [("receipt", "r"), ("transaction", "t")] {
+    for extra_header in [("receipt", "r"), ("transaction", "t")] {
         let mut client = connect(&server)?;
         client.put(to, "a small one")?;
-        client.ask("BEGIN", &[("transaction", "t")], "")?;
-        client.send("SEND", &[("destination", to), more], &body)?;
+        client.send_with_receipt("BEGIN", &[("transaction", "t")], "")?;
+        client.send("SEND", &[("destination", to), extra_header], &body)?;
         let error = client.error()?;
         assert!(error.header("message").contains("exceed the"), "{error:?}");
     }
@@ -164,9 +165,9 @@ async fn copies_of_one_message_have_a_bound() -> Result<()> {
         if is_transaction {
             client.begin().await?;
         }
-        client.publish_by("amq.fanout", "", &body).await?;
+        client.publish_to_exchange("amq.fanout", "", &body).await?;
         client.declare("after-the-first").await?;
-        client.publish_by("amq.fanout", "", &second).await?;
+        client.publish_to_exchange("amq.fanout", "", &second).await?;
         let error = client.declare("after-the-second").await.unwrap_err().to_string();
         assert!(
             error.starts_with("PRECONDITION_FAILED - per-queue message copies"),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use mainstem_tests::cluster::free_base;
 use mainstem_tests::mqtt::{Broker, Login, Publish};
-use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use mainstem_tests::watch;
 
 use crate::peer::{Mosquitto, bridge, bridges};
@@ -42,8 +42,12 @@ fn start(bridge: &str) -> Result<Vec<Broker>> {
 /// Returns the indexes of the nodes whose bridge is connected.
 fn connected(nodes: &[Broker]) -> Vec<usize> {
     let is_connected = |node: &Broker| {
-        let seen = watch::json(&node.server, "/bridgez");
-        seen.is_ok_and(|seen| bridges(&seen).iter().any(|bridge| bridge["state"] == "connected"))
+        let bridgez = watch::json(&node.server, "/bridgez");
+        bridgez.is_ok_and(|bridgez| {
+            bridges(&bridgez)
+                .iter()
+                .any(|bridge| bridge["state"] == "connected")
+        })
     };
     (0..nodes.len())
         .filter(|node| is_connected(&nodes[*node]))
@@ -51,12 +55,12 @@ fn connected(nodes: &[Broker]) -> Vec<usize> {
 }
 
 /// Waits until exactly one node has the bridge connected and that node is not `old`. Returns its index.
-async fn keeper(nodes: &[Broker], old: Option<usize>) -> Result<usize> {
-    let until = Instant::now() + PATIENCE;
+async fn await_owner(nodes: &[Broker], old: Option<usize>) -> Result<usize> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match connected(nodes)[..] {
             [node] if Some(node) != old => return Ok(node),
-            _ if Instant::now() < until => tokio::time::sleep(Duration::from_millis(50)).await,
+            _ if Instant::now() < deadline => tokio::time::sleep(Duration::from_millis(50)).await,
             _ => {
                 let logs: Vec<_> = nodes.iter().map(|node| node.server.log()).collect();
                 bail!("no node has the bridge:\n{}", logs.join("\n"))
@@ -67,11 +71,11 @@ async fn keeper(nodes: &[Broker], old: Option<usize>) -> Result<usize> {
 
 /// Publishes the "end" message, retrying because clients are disconnected while a Raft group has no leader.
 async fn publish_last(address: SocketAddr) -> Result<()> {
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let mut wire = Login::v5("last").connect(address).await?;
         match wire.publish(&Publish::new("a", "end").qos(2)).await {
-            Err(error) if Instant::now() >= until => return Err(error),
+            Err(error) if Instant::now() >= deadline => return Err(error),
             Err(_) => {}
             Ok(_) => return Ok(()),
         }
@@ -82,8 +86,8 @@ async fn publish_last(address: SocketAddr) -> Result<()> {
 async fn another_node_takes_a_bridge_over() -> Result<()> {
     let mosquitto = Mosquitto::start()?;
     let nodes = start(&bridge(mosquitto.address(), "", "{filter: a, qos: 2}"))?;
-    let keeping = keeper(&nodes, None).await?;
-    let other = (0..nodes.len()).find(|node| *node != keeping).context("a node")?;
+    let owner = await_owner(&nodes, None).await?;
+    let other = (0..nodes.len()).find(|node| *node != owner).context("a node")?;
     let mut there = Login::v5("s").connect(mosquitto.address()).await?;
     there.subscribe("a", 2).await?;
     let mut publisher = Login::v5("p").connect(nodes[other].address()?).await?;
@@ -92,8 +96,8 @@ async fn another_node_takes_a_bridge_over() -> Result<()> {
         publisher.publish(&Publish::new("a", payload).qos(2)).await?;
     }
     // Kill the bridge's node while some messages are still in flight.
-    nodes[keeping].server.signal(Signal::KILL)?;
-    keeper(&nodes, Some(keeping)).await?;
+    nodes[owner].server.signal(Signal::KILL)?;
+    await_owner(&nodes, Some(owner)).await?;
     publish_last(nodes[other].address()?).await?;
     assert_eq!(there.take_until("end").await?, payloads);
     // The inbound direction works too, because all nodes share one session at the peer.
@@ -101,6 +105,6 @@ async fn another_node_takes_a_bridge_over() -> Result<()> {
     here.subscribe("a", 2).await?;
     let mut publisher = Login::v5("p").connect(mosquitto.address()).await?;
     publisher.publish(&Publish::new("a", "back").qos(2)).await?;
-    assert_eq!(here.take().await?.said(), "back");
+    assert_eq!(here.take().await?.payload_text(), "back");
     Ok(())
 }

@@ -7,7 +7,7 @@ use mainstem_tests::mqtt::{Broker, Publish, Wire};
 use serde_json::Value;
 
 use crate::peer::{
-    Mosquitto, Pair, bridge, passes, retained, send, start_connected, subscriber, until_connected,
+    Mosquitto, Pair, assert_forwarded, bridge, retained, send, start_connected, subscriber, until_connected,
     until_status,
 };
 use crate::proxy::Proxy;
@@ -22,16 +22,16 @@ fn count(body: &[u8], word: &str) -> usize {
 }
 
 #[tokio::test]
-async fn a_shared_filter_brings_messages() -> Result<()> {
+async fn a_shared_subscription_filter_receives_messages() -> Result<()> {
     for keys in VERSIONS {
         let pair = Pair::start(keys, "{filter: \"$share/g/jobs/#\", direction: in}").await?;
-        passes(pair.mosquitto.address(), "jobs/1", pair.broker.address()?).await?;
+        assert_forwarded(pair.mosquitto.address(), "jobs/1", pair.broker.address()?).await?;
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn refused_filters_and_a_limit_per_packet_stop_no_others() -> Result<()> {
+async fn refused_filters_and_a_per_packet_limit_do_not_block_other_filters() -> Result<()> {
     let (mosquitto, is_denied) = (Mosquitto::start()?, AtomicBool::new(false));
     let proxy = Proxy::with_hook(mosquitto.address(), move |kind, body| {
         match (kind, &mut *body) {
@@ -50,8 +50,8 @@ async fn refused_filters_and_a_limit_per_packet_stop_no_others() -> Result<()> {
         &format!("{{filter: denied}}, {{filter: fatal}}, {}", things.join(",")),
     ))
     .await?;
-    passes(mosquitto.address(), "thing8", broker.address()?).await?;
-    passes(broker.address()?, "thing0", mosquitto.address()).await?;
+    assert_forwarded(mosquitto.address(), "thing8", broker.address()?).await?;
+    assert_forwarded(broker.address()?, "thing0", mosquitto.address()).await?;
     until_status(&broker, "/refused_filters/0/reason", "not authorized").await?;
     until_status(&broker, "/refused_filters/1/filter", "fatal").await?;
     assert_eq!(broker.server.log().matches("refused the subscription").count(), 2);
@@ -81,17 +81,17 @@ async fn a_peer_without_retained_messages_gets_plain_ones() -> Result<()> {
 async fn a_failed_attempt_causes_no_echo() -> Result<()> {
     let mosquitto = Mosquitto::start()?;
     let proxy = Proxy::start(mosquitto.address())?;
-    proxy.cut().await;
+    proxy.take_down().await;
     let broker = Broker::start_with(&bridge(proxy.address, VERSIONS[1], "{filter: a, qos: 2}"))?;
     for refusals in 1..=2 {
         proxy.await_refusals(refusals).await?;
         proxy.restore();
         until_connected(&broker).await?;
         let mut reader = subscriber(broker.address()?, "a").await?;
-        passes(broker.address()?, "a", mosquitto.address()).await?;
+        assert_forwarded(broker.address()?, "a", mosquitto.address()).await?;
         send(mosquitto.address(), [Publish::new("a", "end").qos(2)]).await?;
         assert_eq!(reader.take_until("end").await?, ["probe"]);
-        proxy.cut().await;
+        proxy.take_down().await;
     }
     Ok(())
 }
@@ -103,7 +103,7 @@ async fn a_peer_that_closes_on_the_bridge_flag_connects() -> Result<()> {
         kind != CONNECT || body[6] < 0x80
     })?;
     let broker = start_connected(&bridge(proxy.address, VERSIONS[1], "{filter: a, direction: out}")).await?;
-    passes(broker.address()?, "a", mosquitto.address()).await
+    assert_forwarded(broker.address()?, "a", mosquitto.address()).await
 }
 
 #[tokio::test]
@@ -115,7 +115,7 @@ async fn the_peer_publishes_the_configured_will() -> Result<()> {
         )
         .await?;
         let mut reader = subscriber(pair.mosquitto.address(), "w").await?;
-        pair.proxy.cut().await;
+        pair.proxy.take_down().await;
         assert_eq!(reader.take().await?.qos, 2);
         assert_eq!(retained(pair.mosquitto.address(), "w").await?["w"], "gone");
     }
@@ -127,19 +127,19 @@ async fn event(reader: &mut Wire) -> Result<Value> {
 }
 
 #[tokio::test]
-async fn local_clients_see_events_and_a_loss_is_no_attempt() -> Result<()> {
+async fn local_clients_see_events_and_a_lost_connection_does_not_count_as_an_attempt() -> Result<()> {
     let pair = Pair::start("max_attempts: 1,", "{filter: a}").await?;
     let ([here, there], state) = (pair.sides()?, "$SYS/broker/connection/b/state");
-    passes(here, "a", there).await?;
+    assert_forwarded(here, "a", there).await?;
     let mut reader = subscriber(here, "$SYS/broker/connection/b/event").await?;
-    pair.proxy.cut().await;
+    pair.proxy.take_down().await;
     pair.proxy.restore();
     assert_eq!(
         [event(&mut reader).await?, event(&mut reader).await?],
         ["connection_lost", "reconnected"]
     );
     assert_eq!(retained(here, state).await?[state], "1");
-    pair.proxy.cut().await;
+    pair.proxy.take_down().await;
     assert_eq!(
         [event(&mut reader).await?, event(&mut reader).await?],
         ["connection_lost", "gave_up"]

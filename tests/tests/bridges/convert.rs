@@ -6,7 +6,7 @@ use anyhow::Result;
 use mainstem_tests::binaries;
 use mainstem_tests::mqtt::Publish;
 
-use crate::peer::{Mosquitto, passes, send, start_connected, subscriber};
+use crate::peer::{Mosquitto, assert_forwarded, send, start_connected, subscriber};
 
 /// Runs the converter on a mosquitto configuration. Returns its exit code, stdout and stderr.
 fn convert(config: &str) -> Result<(Option<i32>, String, String)> {
@@ -39,7 +39,7 @@ async fn a_converted_bridge_runs() -> Result<()> {
         "{yaml}"
     );
     let broker = start_connected(&yaml).await?;
-    passes(mosquitto.address(), "b c", broker.address()?).await?;
+    assert_forwarded(mosquitto.address(), "b c", broker.address()?).await?;
     for (local, remote) in [("a/1", "a/1"), ("x/total", "y/total"), ("z", "site/z")] {
         let mut reader = subscriber(mosquitto.address(), remote).await?;
         send(broker.address()?, [Publish::new(local, "m").qos(1)]).await?;

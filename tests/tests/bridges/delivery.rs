@@ -8,7 +8,9 @@ use mainstem_tests::mqtt::{Broker, Login, Publish, id};
 use mainstem_tests::watch;
 use serde_json::json;
 
-use crate::peer::{Mosquitto, Pair, bridge, passes, send, start_connected, subscriber, until_status};
+use crate::peer::{
+    Mosquitto, Pair, assert_forwarded, bridge, send, start_connected, subscriber, until_status,
+};
 
 const GET: &str = "STREAM.MSG.GET.$MAINSTEM_undeliverable";
 
@@ -23,7 +25,7 @@ fn numbered(count: u64, qos: u8) -> impl Iterator<Item = Publish> {
 async fn undeliverable(broker: &Broker, seq: u64) -> Result<String> {
     let got = Api::open(&broker.server)
         .await?
-        .done(GET, &json!({"seq": seq}))
+        .call_ok(GET, &json!({"seq": seq}))
         .await?;
     let part = |name: &str| {
         data_encoding::BASE64.decode(got["message"][name].as_str().unwrap_or_default().as_bytes())
@@ -36,7 +38,7 @@ async fn a_qos_2_backlog_fits_the_window_of_an_mqtt_3_peer() -> Result<()> {
     let pair = Pair::start("version: 3.1.1,", "{filter: a, direction: out, qos: 2}").await?;
     let [here, there] = pair.sides()?;
     let mut reader = subscriber(there, "a").await?;
-    pair.proxy.cut().await;
+    pair.proxy.take_down().await;
     send(here, numbered(120, 2)).await?;
     pair.proxy.restore();
     assert_eq!(reader.take_until("end").await?, numbers(0..120));
@@ -49,7 +51,7 @@ async fn a_full_destination_holds_messages_at_the_peer() -> Result<()> {
         let pair = Pair::start(keys, "{filter: a, direction: in, qos: 2}, {filter: b}").await?;
         let [here, there] = pair.sides()?;
         let mut api = Api::open(&pair.broker.server).await?;
-        api.done(
+        api.call_ok(
             "STREAM.CREATE.s",
             &json!({"name": "s", "subjects": ["a"], "max_msgs": 1, "discard": "new"}),
         )
@@ -57,8 +59,8 @@ async fn a_full_destination_holds_messages_at_the_peer() -> Result<()> {
         let mut reader = subscriber(here, "a").await?;
         send(there, numbered(30, 2)).await?;
         until_status(&pair.broker, "/in/stalled", true).await?;
-        passes(here, "b", there).await?;
-        api.done("STREAM.UPDATE.s", &json!({"name": "s", "subjects": ["a"]}))
+        assert_forwarded(here, "b", there).await?;
+        api.call_ok("STREAM.UPDATE.s", &json!({"name": "s", "subjects": ["a"]}))
             .await?;
         api.until_state("s", |state| state["messages"] == 31).await?;
         assert_eq!(reader.take_until("end").await?, numbers(0..30));
@@ -82,7 +84,7 @@ async fn retries_for_a_full_destination_do_not_repeat_qos_1_elsewhere() -> Resul
     )
     .await?;
     until_status(&pair.broker, "/in/stalled", true).await?;
-    api.done("STREAM.UPDATE.s", &json!({"name": "s", "subjects": ["a"]}))
+    api.call_ok("STREAM.UPDATE.s", &json!({"name": "s", "subjects": ["a"]}))
         .await?;
     api.until_state("s", |state| state["messages"] == 6).await?;
     send(there, [Publish::new("a", "last").qos(1)]).await?;
@@ -114,7 +116,7 @@ async fn a_reply_may_copy_the_properties_and_payload_of_its_request() -> Result<
             }],
         )
         .await?;
-        assert_eq!(replies.take().await?.said(), "ping");
+        assert_eq!(replies.take().await?.payload_text(), "ping");
     }
     Ok(())
 }
@@ -124,7 +126,7 @@ async fn a_message_expires_during_an_outage() -> Result<()> {
     let pair = Pair::start("", "{filter: a, qos: 2}").await?;
     let [here, there] = pair.sides()?;
     let mut reader = subscriber(there, "a").await?;
-    pair.proxy.cut().await;
+    pair.proxy.take_down().await;
     let expiring = [1, 2].map(|qos| Publish::new("a", "late").qos(qos).with(id::MESSAGE_EXPIRY, 2_u32));
     send(here, expiring.into_iter().chain(numbered(1, 2))).await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -133,7 +135,7 @@ async fn a_message_expires_during_an_outage() -> Result<()> {
     Ok(())
 }
 
-async fn sets_aside_large_messages(limit: &str, keys: &str, reason: &str) -> Result<()> {
+async fn assert_large_messages_are_quarantined(limit: &str, keys: &str, reason: &str) -> Result<()> {
     let mut pair = Pair::with_peer(
         limit,
         keys,
@@ -171,10 +173,10 @@ async fn sets_aside_large_messages(limit: &str, keys: &str, reason: &str) -> Res
 }
 
 #[tokio::test]
-async fn a_message_over_the_peers_limit_is_set_aside() -> Result<()> {
-    sets_aside_large_messages("message_size_limit 1000", "", "refused by the peer").await?;
-    sets_aside_large_messages("max_packet_size 1000", "", "too large").await?;
-    sets_aside_large_messages(
+async fn a_message_over_the_peers_limit_is_quarantined() -> Result<()> {
+    assert_large_messages_are_quarantined("message_size_limit 1000", "", "refused by the peer").await?;
+    assert_large_messages_are_quarantined("max_packet_size 1000", "", "too large").await?;
+    assert_large_messages_are_quarantined(
         "message_size_limit 1000",
         "version: 3.1.1, max_packet: 1000B,",
         "too large",
@@ -183,8 +185,8 @@ async fn a_message_over_the_peers_limit_is_set_aside() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_message_that_closes_the_connection_is_set_aside() -> Result<()> {
-    sets_aside_large_messages(
+async fn a_message_that_closes_the_connection_is_quarantined() -> Result<()> {
+    assert_large_messages_are_quarantined(
         "max_packet_size 1000",
         "version: 3.1.1, max_attempts: 1,",
         "closes the connection",
@@ -193,7 +195,7 @@ async fn a_message_that_closes_the_connection_is_set_aside() -> Result<()> {
 }
 
 #[tokio::test]
-async fn incoming_messages_are_set_aside_behind_permissions() -> Result<()> {
+async fn quarantined_incoming_messages_need_permission_to_read() -> Result<()> {
     let mosquitto = Mosquitto::start()?;
     let settings = "mqtt: {max_packet: 1KiB}\nstreams: {max_store: 2MiB}\nauth: {no_auth_user: all, users: [{name: all, password: p}, \
                     {name: plain, password: p, permissions: {subscribe: {deny: [large]}}}, \
@@ -215,7 +217,7 @@ async fn incoming_messages_are_set_aside_behind_permissions() -> Result<()> {
             ],
         )
         .await?;
-        assert_eq!(reader.take().await?.said(), "next");
+        assert_eq!(reader.take().await?.payload_text(), "next");
         assert!(
             undeliverable(&broker, seq)
                 .await?
@@ -224,7 +226,7 @@ async fn incoming_messages_are_set_aside_behind_permissions() -> Result<()> {
     }
     for user in ["plain", "dollar"] {
         let mut api = Api::login(&broker.server, &format!("\"user\":\"{user}\",\"pass\":\"p\"")).await?;
-        let outcome = format!("{:?}", api.done(GET, &json!({"seq": 2})).await);
+        let outcome = format!("{:?}", api.call_ok(GET, &json!({"seq": 2})).await);
         assert!(outcome.contains("Permissions Violation"), "{user}: {outcome}");
     }
     Ok(())

@@ -10,24 +10,24 @@ use crate::common::Authority;
 use crate::peer::{Mosquitto, bridge, bridges, start_connected, subscriber, until_connected};
 
 #[tokio::test]
-async fn a_wrong_password_is_said_once_and_tried_again() -> Result<()> {
+async fn a_wrong_password_is_logged_once_and_retried() -> Result<()> {
     let secrets = tempfile::tempdir()?;
     let (known, used) = (secrets.path().join("known"), secrets.path().join("used"));
-    let made = Command::new("mosquitto_passwd")
+    let status = Command::new("mosquitto_passwd")
         .args(["-b", "-c"])
         .arg(&known)
         .args(["hub", "right"])
         .status()?;
-    ensure!(made.success(), "mosquitto_passwd: {made}");
+    ensure!(status.success(), "mosquitto_passwd: {status}");
     let mosquitto = Mosquitto::start_with(&format!("password_file {}", known.display()))?;
     std::fs::write(&used, "wrong\n")?;
     let keys = format!("user: hub, password_file: {:?},", used.display().to_string());
     let broker = Broker::start_with(&bridge(mosquitto.address(), &keys, "{filter: a}"))?;
-    let seen = watch::until(&broker.server, "/bridgez", |seen| {
-        bridges(seen)[0]["failures"].as_u64() >= Some(3)
+    let bridgez = watch::until(&broker.server, "/bridgez", |bridgez| {
+        bridges(bridgez)[0]["failures"].as_u64() >= Some(3)
     })
     .await?;
-    let error = bridges(&seen)[0]["error"].to_string();
+    let error = bridges(&bridgez)[0]["error"].to_string();
     ensure!(error.contains("the peer refused"), "{error}");
     let log = broker.server.await_log("has no connection")?;
     ensure!(log.matches("has no connection").count() == 1, "{log}");
@@ -36,7 +36,7 @@ async fn a_wrong_password_is_said_once_and_tried_again() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_peer_sees_a_certificate() -> Result<()> {
+async fn a_bridge_authenticates_with_a_client_certificate() -> Result<()> {
     let authority = Authority::new()?;
     let file = |name| authority.path(name).display().to_string();
     let mosquitto = Mosquitto::start_with(&format!(
@@ -56,10 +56,17 @@ async fn the_peer_sees_a_certificate() -> Result<()> {
         )
     };
     // Without a client certificate, the peer refuses the bridge.
-    let stranger = Broker::start_with(&bridge(mosquitto.address(), &keys(""), "{filter: a}"))?;
-    stranger.server.await_log("bridge b has no connection")?;
-    let shown = format!(", cert_file: {cert_file:?}, key_file: {key_file:?}");
-    start_connected(&bridge(mosquitto.address(), &keys(&shown), "{filter: a}")).await?;
+    let without_certificate = Broker::start_with(&bridge(mosquitto.address(), &keys(""), "{filter: a}"))?;
+    without_certificate
+        .server
+        .await_log("bridge b has no connection")?;
+    let certificate_keys = format!(", cert_file: {cert_file:?}, key_file: {key_file:?}");
+    start_connected(&bridge(
+        mosquitto.address(),
+        &keys(&certificate_keys),
+        "{filter: a}",
+    ))
+    .await?;
     Ok(())
 }
 
@@ -69,23 +76,23 @@ fn pem(certificate: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn the_peer_knows_whether_the_bridge_is_there() -> Result<()> {
+async fn the_state_topic_reports_the_connection_to_the_peer() -> Result<()> {
     let mosquitto = Mosquitto::start()?;
     let keys = "state_topic: bridges/b,";
     let mut broker = start_connected(&bridge(mosquitto.address(), keys, "{filter: a}")).await?;
     let mut watcher = subscriber(mosquitto.address(), "bridges/b").await?;
-    assert_eq!(watcher.take().await?.said(), "1");
+    assert_eq!(watcher.take().await?.payload_text(), "1");
     // The state must drop to "0" both after a kill and after a clean shutdown.
     broker.crash()?;
-    assert_eq!(watcher.take().await?.said(), "0");
-    assert_eq!(watcher.take().await?.said(), "1");
+    assert_eq!(watcher.take().await?.payload_text(), "0");
+    assert_eq!(watcher.take().await?.payload_text(), "1");
     broker.server.signal(mainstem_tests::server::Signal::TERM)?;
-    assert_eq!(watcher.take().await?.said(), "0");
+    assert_eq!(watcher.take().await?.payload_text(), "0");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_bridge_has_the_topics_of_its_account() -> Result<()> {
+async fn a_bridge_forwards_only_its_own_account() -> Result<()> {
     let mosquitto = Mosquitto::start()?;
     let users = "auth:\n  accounts: [{name: A}]\n  users:\n    - {name: a, password: a, account: A}\n    \
                  - {name: g, password: g}\n";
@@ -97,6 +104,6 @@ async fn a_bridge_has_the_topics_of_its_account() -> Result<()> {
         let mut publisher = login.connect(broker.address()?).await?;
         publisher.publish(&Publish::new("t", user).qos(1)).await?;
     }
-    assert_eq!(there.take().await?.said(), "a");
+    assert_eq!(there.take().await?.payload_text(), "a");
     Ok(())
 }

@@ -8,7 +8,7 @@ use mainstem_tests::watch;
 use crate::peer::{Mosquitto, bridge, bridges, start_connected, subscriber, until_connected};
 
 #[tokio::test]
-async fn a_bridge_of_both_ways_brings_nothing_back() -> Result<()> {
+async fn a_bidirectional_bridge_does_not_echo() -> Result<()> {
     let mosquitto = Mosquitto::start()?;
     let other = Broker::start()?;
     for (address, version) in [
@@ -47,11 +47,11 @@ async fn a_bridge_of_both_ways_brings_nothing_back() -> Result<()> {
 }
 
 #[tokio::test]
-async fn two_bridges_that_cross_do_not_go_on_for_ever() -> Result<()> {
+async fn two_opposite_bridges_do_not_loop() -> Result<()> {
     let topics = "{filter: \"#\", direction: out}";
     let one = Broker::start()?;
     let other = start_connected(&bridge(one.address()?, "", topics)).await?;
-    let file = one.server.folder().join("mainstem.yaml");
+    let file = one.server.dir().join("mainstem.yaml");
     std::fs::write(file, bridge(other.address()?, "", topics))?;
     one.server.signal(Signal::HUP)?;
     one.server.await_log("bridge b is connected")?;
@@ -63,13 +63,16 @@ async fn two_bridges_that_cross_do_not_go_on_for_ever() -> Result<()> {
     }
     assert_eq!(watcher.take_until("end").await?, ["1", "2"]);
     // Each message returns to its origin once, and is not forwarded again.
-    watch::until(&other.server, "/bridgez", |seen| {
-        bridges(seen)[0]["out"]["messages"] == 3 && bridges(seen)[0]["waiting"] == 0
+    watch::until(&other.server, "/bridgez", |bridgez| {
+        bridges(bridgez)[0]["out"]["messages"] == 3 && bridges(bridgez)[0]["waiting"] == 0
     })
     .await?;
-    watch::until(&one.server, "/bridgez", |seen| bridges(seen)[0]["waiting"] == 0).await?;
-    let seen = watch::json(&one.server, "/bridgez")?;
-    assert_eq!(bridges(&seen)[0]["out"]["messages"], 3);
+    watch::until(&one.server, "/bridgez", |bridgez| {
+        bridges(bridgez)[0]["waiting"] == 0
+    })
+    .await?;
+    let bridgez = watch::json(&one.server, "/bridgez")?;
+    assert_eq!(bridges(&bridgez)[0]["out"]["messages"], 3);
     assert!(watcher.round_trip().await?.is_empty());
     Ok(())
 }

@@ -1,6 +1,5 @@
 //! MQTT bridges to mosquitto and to another Mainstem broker.
 
-mod away;
 mod cluster;
 #[allow(dead_code)] // these tests use only part of the module
 #[path = "../common/mod.rs"]
@@ -8,9 +7,10 @@ mod common;
 mod compatibility;
 mod convert;
 mod delivery;
+mod forwarding;
 mod login;
 mod loops;
-mod passing;
+mod outages;
 mod peer;
 mod proxy;
 mod reload;

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::free_base;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Wire};
-use mainstem_tests::server::{Launch, PATIENCE, Server, Signal};
+use mainstem_tests::server::{Launch, Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::watch;
 use serde_json::Value;
 
@@ -29,13 +29,13 @@ impl Mosquitto {
     pub fn start_with(lines: &str) -> Result<Self> {
         let port = free_base(&[0])?;
         let launch = Launch::program(&program()?, " running")?;
-        let folder = launch.folder().display().to_string();
+        let dir = launch.dir().display().to_string();
         let config = format!(
-            "user root\nlog_dest stderr\nlog_type all\npersistence true\npersistence_location {folder}/\n\
+            "user root\nlog_dest stderr\nlog_type all\npersistence true\npersistence_location {dir}/\n\
              max_inflight_messages 20\nmax_queued_messages 0\nlistener {port} 127.0.0.1\n{}\n",
-            lines.replace("$DIR", &folder)
+            lines.replace("$DIR", &dir)
         );
-        let file = launch.folder().join("mosquitto.conf");
+        let file = launch.dir().join("mosquitto.conf");
         std::fs::write(&file, config)?;
         let server = launch.arg("-c").arg(file).start()?;
         Ok(Self { server, port })
@@ -50,7 +50,7 @@ impl Mosquitto {
         // Complete a CONNECT first: mosquitto logs "running" slightly early, and ignores a signal that arrives before it really
         // runs.
         let mut client = TcpStream::connect(self.address())?;
-        client.set_read_timeout(Some(PATIENCE))?;
+        client.set_read_timeout(Some(WAIT_TIMEOUT))?;
         client.write_all(b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01x")?;
         client.read_exact(&mut [0; 4])?;
         self.server.signal(Signal::TERM)?;
@@ -73,8 +73,8 @@ impl Mosquitto {
 /// Finds mosquitto on `PATH` or in `/usr/sbin`, where Debian installs it.
 fn program() -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
-    let mut programs = folders.map(|folder| folder.join("mosquitto"));
+    let dirs = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
+    let mut programs = dirs.map(|dir| dir.join("mosquitto"));
     programs
         .find(|program| program.is_file())
         .context("no mosquitto: run `make clients`, or install it")
@@ -95,8 +95,9 @@ pub async fn start_connected(yaml: &str) -> Result<Broker> {
 pub async fn until_connected(broker: &Broker) -> Result<()> {
     let is_connected = |bridge: &Value| bridge["state"] == "connected";
     let all = |bridgez: &Value| bridges(bridgez).iter().all(is_connected);
-    let seen = watch::until(&broker.server, "/bridgez", all).await;
-    seen.map(drop)
+    let result = watch::until(&broker.server, "/bridgez", all).await;
+    result
+        .map(drop)
         .with_context(|| format!("the broker wrote:\n{}", broker.server.log()))
 }
 
@@ -125,7 +126,7 @@ pub async fn send(address: SocketAddr, messages: impl IntoIterator<Item = Publis
 }
 
 /// Checks that a message on this topic gets from one broker to the other.
-pub async fn passes(from: SocketAddr, topic: &str, to: SocketAddr) -> Result<()> {
+pub async fn assert_forwarded(from: SocketAddr, topic: &str, to: SocketAddr) -> Result<()> {
     let mut reader = subscriber(to, topic).await?;
     send(from, [Publish::new(topic, "probe").qos(1)]).await?;
     reader.take_until("probe").await.map(drop)
@@ -140,18 +141,18 @@ pub async fn retained(address: SocketAddr, filter: &str) -> Result<BTreeMap<Stri
         .into_iter()
         .filter(|message| message.retain);
     Ok(messages
-        .map(|message| (message.topic.clone(), message.said().to_owned()))
+        .map(|message| (message.topic.clone(), message.payload_text().to_owned()))
         .collect())
 }
 
 /// Waits until the first bridge's status has this value at a JSON pointer.
 pub async fn until_status(broker: &Broker, pointer: &str, value: impl Into<Value>) -> Result<()> {
     let value = value.into();
-    let seen = watch::until(&broker.server, "/bridgez", |seen| {
-        seen["bridges"][0].pointer(pointer) == Some(&value)
+    let status = watch::until(&broker.server, "/bridgez", |status| {
+        status["bridges"][0].pointer(pointer) == Some(&value)
     })
     .await;
-    seen.map(drop).with_context(|| broker.server.log())
+    status.map(drop).with_context(|| broker.server.log())
 }
 
 /// A broker that is bridged to mosquitto through a proxy.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::frame;
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -44,10 +44,10 @@ impl Proxy {
             refused: refused.clone(),
         };
         tokio::spawn(async move {
-            while let Ok((near, _)) = listener.accept().await {
+            while let Ok((client, _)) = listener.accept().await {
                 let changes = is_up.subscribe();
                 if *is_up.borrow() {
-                    tokio::spawn(serve(near, target, changes, Arc::clone(&hook)));
+                    tokio::spawn(serve(client, target, changes, Arc::clone(&hook)));
                 } else {
                     refused.send_modify(|count| *count += 1);
                 }
@@ -57,7 +57,7 @@ impl Proxy {
     }
 
     /// Takes the proxy down, and waits until all its connections are closed.
-    pub async fn cut(&self) {
+    pub async fn take_down(&self) {
         self.is_up.send_replace(false);
         self.is_up.closed().await;
     }
@@ -68,7 +68,7 @@ impl Proxy {
 
     pub async fn await_refusals(&self, count: u64) -> Result<()> {
         tokio::time::timeout(
-            PATIENCE,
+            WAIT_TIMEOUT,
             self.refused.subscribe().wait_for(|refused| *refused >= count),
         )
         .await??;
@@ -77,18 +77,18 @@ impl Proxy {
 }
 
 async fn serve(
-    mut near: TcpStream,
+    mut client: TcpStream,
     target: SocketAddr,
     mut is_up: watch::Receiver<bool>,
     hook: Arc<Hook>,
 ) -> Result<()> {
-    let mut far = TcpStream::connect(target).await?;
-    near.set_nodelay(true)?;
-    far.set_nodelay(true)?;
-    let (near, far) = (near.split(), far.split());
+    let mut server = TcpStream::connect(target).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    let (client, server) = (client.split(), server.split());
     tokio::select! {
-        ended = copy(near.0, far.1, &*hook) => ended,
-        ended = copy(far.0, near.1, &*hook) => ended,
+        ended = copy(client.0, server.1, &*hook) => ended,
+        ended = copy(server.0, client.1, &*hook) => ended,
         changed = is_up.changed() => Ok(changed?),
     }
 }

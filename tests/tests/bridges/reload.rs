@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 use crate::peer::{
-    Mosquitto, bridge, bridges, passes, start_connected, subscriber, until_connected, until_status,
+    Mosquitto, assert_forwarded, bridge, bridges, start_connected, subscriber, until_connected, until_status,
 };
 use crate::proxy::Proxy;
 
@@ -30,21 +30,21 @@ fn config(address: SocketAddr, all: &[(&str, &str)]) -> String {
 }
 
 fn reload(broker: &Broker, yaml: &str) -> Result<()> {
-    std::fs::write(broker.server.folder().join("mainstem.yaml"), yaml)?;
+    std::fs::write(broker.server.dir().join("mainstem.yaml"), yaml)?;
     broker.server.signal(Signal::HUP)
 }
 
 /// Returns each bridge's name and connection count from a `/bridgez` document.
-fn connections(seen: &Value) -> Vec<(String, u64)> {
-    let one = |bridge: &Value| {
+fn connections(bridgez: &Value) -> Vec<(String, u64)> {
+    let summarize = |bridge: &Value| {
         let name = bridge["name"].as_str().unwrap_or_default().to_owned();
         (name, bridge["connections"].as_u64().unwrap_or_default())
     };
-    bridges(seen).iter().map(one).collect()
+    bridges(bridgez).iter().map(summarize).collect()
 }
 
 #[tokio::test]
-async fn a_reload_touches_only_what_has_changed() -> Result<()> {
+async fn a_reload_restarts_only_changed_bridges() -> Result<()> {
     let mosquitto = Mosquitto::start()?;
     let config = |all: &[_]| config(mosquitto.address(), all);
     let broker = start_connected(&config(&[("stays", "a"), ("changes", "b"), ("goes", "c")])).await?;
@@ -68,7 +68,7 @@ async fn a_reload_touches_only_what_has_changed() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_reload_tries_again_what_was_given_up() -> Result<()> {
+async fn a_reload_restarts_a_bridge_that_stopped_retrying() -> Result<()> {
     let mut mosquitto = Mosquitto::start()?;
     mosquitto.stop()?;
     let yaml = bridge(mosquitto.address(), "max_attempts: 2,", "{filter: a}");
@@ -103,8 +103,8 @@ async fn operators_see_bridges() -> Result<()> {
             ])
             .args(arguments)
             .output()?;
-        let complained = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{complained}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{stderr}");
         Ok(String::from_utf8(output.stdout)?)
     };
     let table = command(&[])?;
@@ -142,7 +142,7 @@ async fn a_new_filter_does_not_wait_for_the_backlog() -> Result<()> {
             .take_while(|(kind, _)| *kind != PINGREQ)
             .any(|packet| packet == (SUBSCRIBE, true));
         assert!(is_subscribed_first, "{keys}");
-        passes(mosquitto.address(), "added", broker.address()?).await?;
+        assert_forwarded(mosquitto.address(), "added", broker.address()?).await?;
     }
     Ok(())
 }

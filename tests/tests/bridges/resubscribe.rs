@@ -1,14 +1,16 @@
 //! Subscribing again after a restart or an outage neither repeats nor hides messages.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 
 use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Publish};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
+use parking_lot::Mutex;
 
 use crate::peer::{
-    Mosquitto, Pair, bridge, passes, send, start_connected, subscriber, until_connected, until_status,
+    Mosquitto, Pair, assert_forwarded, bridge, send, start_connected, subscriber, until_connected,
+    until_status,
 };
 use crate::proxy::Proxy;
 
@@ -19,7 +21,7 @@ const SUBSCRIBE: u8 = 8;
 const UNSUBSCRIBE: u8 = 10;
 const PINGREQ: u8 = 12;
 /// Pseudo packet type for the snapshot connection's SUBSCRIBE, which is recognized by its QoS 0.
-const READ: u8 = 0;
+const SNAPSHOT_SUBSCRIBE: u8 = 0;
 const V3: &str = "version: 3.1.1,";
 const TOPICS: &str = "{filter: \"in/#\", direction: in, qos: 2}";
 
@@ -30,7 +32,7 @@ fn value(payload: &str) -> Publish {
 #[tokio::test]
 async fn a_queued_retained_message_arrives_once_after_a_restart() -> Result<()> {
     let mut pair = Pair::start(V3, TOPICS).await?;
-    pair.proxy.cut().await;
+    pair.proxy.take_down().await;
     pair.broker.crash()?;
     let [here, there] = pair.sides()?;
     send(there, [value("queued")]).await?;
@@ -50,7 +52,7 @@ async fn filters_changed_during_a_stop_apply_before_the_backlog() -> Result<()> 
     let mut broker = start_connected(&bridge(proxy.address, V3, "{filter: in/a, direction: in}")).await?;
     subscriber(broker.address()?, "in/a").await?.take().await?;
     std::fs::write(
-        broker.server.folder().join("mainstem.yaml"),
+        broker.server.dir().join("mainstem.yaml"),
         bridge(proxy.address, V3, TOPICS),
     )?;
     broker.crash()?;
@@ -72,7 +74,7 @@ async fn filters_changed_during_a_stop_apply_before_the_backlog() -> Result<()> 
 /// After the reconnect, the proxy waits for the sequence `packets`. Just before forwarding the last one, it publishes `burst`
 /// other messages, the same value again, and then a new value. `window` is the peer's in-flight limit. With `is_deleted`, the
 /// retained value is cleared during the outage.
-async fn repeats_before(
+async fn assert_repeated_value_is_delivered(
     keys: &str,
     packets: &[u8],
     is_deleted: bool,
@@ -95,13 +97,14 @@ async fn repeats_before(
     let proxy = Proxy::with_hook(there, move |kind, body| {
         counter.send_modify(|count| *count += usize::from(kind == PUBCOMP));
         let kind = if kind == SUBSCRIBE && body.ends_with(&[0]) {
-            READ
+            SNAPSHOT_SUBSCRIBE
         } else {
             kind
         };
-        let is_due = awaited
-            .lock()
-            .is_ok_and(|mut awaited| awaited.next_if_eq(&kind).is_some() && awaited.peek().is_none());
+        let is_due = {
+            let mut awaited = awaited.lock();
+            awaited.next_if_eq(&kind).is_some() && awaited.peek().is_none()
+        };
         !is_due || matches!(std::thread::spawn(publish).join(), Ok(Ok(())))
     })?;
     send(there, [value("same")]).await?;
@@ -109,18 +112,18 @@ async fn repeats_before(
     // Wait until nothing is in flight. A redelivery would show the bridge that its subscription still exists, so it would skip
     // the SUBSCRIBE that the hook waits for.
     send(there, [Publish::new("in/probe", "m").qos(2)]).await?;
-    tokio::time::timeout(PATIENCE, completed.wait_for(|count| *count == 2)).await??;
+    tokio::time::timeout(WAIT_TIMEOUT, completed.wait_for(|count| *count == 2)).await??;
     let mut reader = subscriber(broker.address()?, "in/a").await?;
     reader.take().await?;
-    proxy.cut().await;
+    proxy.take_down().await;
     send(there, is_deleted.then(|| value("").qos(0))).await?;
     proxy.restore();
     assert_eq!(reader.take_until("other").await?, ["same"]);
     // If the SUBSCRIBE arrives while the peer's window is full, the retained value may be delivered again, so skip the duplicate
     // check.
-    if burst + 2 < window || packets.contains(&READ) {
+    if burst + 2 < window || packets.contains(&SNAPSHOT_SUBSCRIBE) {
         send(there, [Publish::new("in/a", "end").qos(2)]).await?;
-        assert_eq!(reader.take().await?.said(), "end");
+        assert_eq!(reader.take().await?.payload_text(), "end");
     }
     Ok(())
 }
@@ -128,7 +131,7 @@ async fn repeats_before(
 #[tokio::test]
 async fn a_repeated_value_ahead_of_the_snapshot_is_delivered() -> Result<()> {
     for keys in ["snapshot_connection: false,", V3] {
-        repeats_before(keys, &[PINGREQ, SUBSCRIBE], false, 0, 20).await?;
+        assert_repeated_value_is_delivered(keys, &[PINGREQ, SUBSCRIBE], false, 0, 20).await?;
     }
     Ok(())
 }
@@ -136,8 +139,8 @@ async fn a_repeated_value_ahead_of_the_snapshot_is_delivered() -> Result<()> {
 #[tokio::test]
 async fn values_around_the_snapshot_connection_arrive_once() -> Result<()> {
     for keys in ["", V3] {
-        repeats_before(keys, &[READ], false, 100, 1).await?;
-        repeats_before(keys, &[READ, PINGREQ], false, 0, 20).await?;
+        assert_repeated_value_is_delivered(keys, &[SNAPSHOT_SUBSCRIBE], false, 100, 1).await?;
+        assert_repeated_value_is_delivered(keys, &[SNAPSHOT_SUBSCRIBE, PINGREQ], false, 0, 20).await?;
     }
     Ok(())
 }
@@ -145,20 +148,20 @@ async fn values_around_the_snapshot_connection_arrive_once() -> Result<()> {
 #[tokio::test]
 async fn a_repeated_value_that_the_snapshot_lacks_is_delivered() -> Result<()> {
     for keys in ["", V3] {
-        repeats_before(keys, &[PINGREQ, SUBSCRIBE, PINGREQ], true, 0, 20).await?;
+        assert_repeated_value_is_delivered(keys, &[PINGREQ, SUBSCRIBE, PINGREQ], true, 0, 20).await?;
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_repeated_value_with_the_snapshots_identifier_is_delivered() -> Result<()> {
-    repeats_before("", &[PINGREQ, SUBSCRIBE, SUBSCRIBE], true, 0, 20).await
+    assert_repeated_value_is_delivered("", &[PINGREQ, SUBSCRIBE, SUBSCRIBE], true, 0, 20).await
 }
 
 #[tokio::test]
 async fn a_repeated_value_queued_behind_the_suback_is_delivered() -> Result<()> {
     for (burst, window) in [(1, 1), (100, 1), (5, 5), (100, 20)] {
-        repeats_before(V3, &[PINGREQ, SUBSCRIBE], false, burst, window).await?;
+        assert_repeated_value_is_delivered(V3, &[PINGREQ, SUBSCRIBE], false, burst, window).await?;
     }
     Ok(())
 }
@@ -177,7 +180,7 @@ async fn a_session_whose_first_connack_was_lost_gets_its_filters() -> Result<()>
         mosquitto.start_again()?;
         until_status(&broker, "/connections", 2).await?;
         for topic in ["a", "b", "c"] {
-            passes(mosquitto.address(), topic, broker.address()?).await?;
+            assert_forwarded(mosquitto.address(), topic, broker.address()?).await?;
         }
     }
     Ok(())

@@ -6,10 +6,10 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::Publish;
-use mainstem_tests::server::PATIENCE;
-use mainstem_tests::watch::ASK_INTERVAL;
+use mainstem_tests::server::WAIT_TIMEOUT;
+use mainstem_tests::watch::POLL_INTERVAL;
 
-use crate::peer::{Pair, passes, retained, send, subscriber, until_status};
+use crate::peer::{Pair, assert_forwarded, retained, send, subscriber, until_status};
 
 const TOPICS: &str = "{filter: \"out/#\", direction: out, qos: 2}, {filter: \"in/#\", direction: in, qos: 2}, {filter: \"both/#\", qos: 2}";
 /// Topic prefixes, each with the side that writes to it (0 local, 1 remote).
@@ -41,7 +41,7 @@ impl Model {
         .await
     }
 
-    async fn set_everywhere(&mut self, name: &str, payload: &str, qos: u8) -> Result<()> {
+    async fn set_for_all_writers(&mut self, name: &str, payload: &str, qos: u8) -> Result<()> {
         for (prefix, side) in WRITERS {
             self.set(side, &format!("{prefix}/{name}"), payload, qos).await?;
         }
@@ -49,7 +49,7 @@ impl Model {
     }
 
     async fn converge(&self) -> Result<()> {
-        let ([here, there], deadline) = (self.pair.sides()?, Instant::now() + PATIENCE);
+        let ([here, there], deadline) = (self.pair.sides()?, Instant::now() + WAIT_TIMEOUT);
         loop {
             let sides = [retained(here, "#").await?, retained(there, "#").await?];
             if sides.iter().all(|side| *side == self.values) {
@@ -61,7 +61,7 @@ impl Model {
                 self.values,
                 self.pair.broker.server.log()
             );
-            tokio::time::sleep(5 * ASK_INTERVAL).await;
+            tokio::time::sleep(5 * POLL_INTERVAL).await;
         }
     }
 
@@ -85,13 +85,13 @@ impl Model {
     }
 }
 
-async fn converges(keys: &str, crashes: bool) -> Result<()> {
+async fn assert_converges(keys: &str, crashes: bool) -> Result<()> {
     let mut model = Model::new(Pair::start(keys, TOPICS).await?);
     model.has_session = !keys.contains("clean_start");
     for name in [
         "same", "changed0", "changed1", "changed2", "deleted0", "deleted1", "deleted2",
     ] {
-        model.set_everywhere(name, "old", 2).await?;
+        model.set_for_all_writers(name, "old", 2).await?;
     }
     for (side, topic) in [
         (0, "both/a"),
@@ -103,17 +103,17 @@ async fn converges(keys: &str, crashes: bool) -> Result<()> {
         model.set(side, topic, "old", 1).await?;
     }
     model.checkpoint().await?;
-    model.pair.proxy.cut().await;
+    model.pair.proxy.take_down().await;
     if crashes {
         model.pair.broker.crash()?;
     }
     for qos in 0..=2 {
         model
-            .set_everywhere(&format!("changed{qos}"), "interim", 2)
+            .set_for_all_writers(&format!("changed{qos}"), "interim", 2)
             .await?;
         for (name, payload) in [("changed", "new"), ("added", "new"), ("deleted", "")] {
             model
-                .set_everywhere(&format!("{name}{qos}"), payload, qos)
+                .set_for_all_writers(&format!("{name}{qos}"), payload, qos)
                 .await?;
         }
     }
@@ -147,23 +147,23 @@ async fn converges(keys: &str, crashes: bool) -> Result<()> {
 
 #[tokio::test]
 async fn changes_and_deletions_converge_with_mqtt_5() -> Result<()> {
-    converges("", false).await
+    assert_converges("", false).await
 }
 
 #[tokio::test]
 async fn changes_and_deletions_converge_with_mqtt_3_across_a_crash() -> Result<()> {
-    converges("version: 3.1.1,", true).await
+    assert_converges("version: 3.1.1,", true).await
 }
 
 #[tokio::test]
 async fn changes_and_deletions_converge_without_a_remote_session() -> Result<()> {
-    converges("clean_start: true,", false).await
+    assert_converges("clean_start: true,", false).await
 }
 
 #[tokio::test]
-async fn a_peer_that_lost_its_state_gets_it_back() -> Result<()> {
+async fn retained_values_are_restored_to_a_peer_that_lost_its_state() -> Result<()> {
     let mut model = Model::new(Pair::with_peer("persistence false", "", TOPICS).await?);
-    model.set_everywhere("a", "old", 1).await?;
+    model.set_for_all_writers("a", "old", 1).await?;
     model.checkpoint().await?;
     model.pair.mosquitto.stop()?;
     model.pair.mosquitto.start_again()?;
@@ -188,7 +188,7 @@ async fn values_that_the_peer_hides_or_truncates_are_not_deleted() -> Result<()>
         reader.take().await?;
     }
     model.checkpoint().await?;
-    model.pair.proxy.cut().await;
+    model.pair.proxy.take_down().await;
     model.set(1, "in/7", "", 0).await?;
     let mut watcher = subscriber(model.pair.mosquitto.address(), "both/hidden").await?;
     watcher.take().await?;
@@ -226,7 +226,7 @@ async fn resend_retained_restores_what_a_peer_lost_in_a_crash() -> Result<()> {
     for (version, restarts) in [("5", true), ("3.1.1", false)] {
         let keys = format!("version: {version}, resend_retained: true,");
         let mut model = Model::new(Pair::start(&keys, TOPICS).await?);
-        model.set_everywhere("a", "saved", 1).await?;
+        model.set_for_all_writers("a", "saved", 1).await?;
         model.set(0, "both/command", "saved", 1).await?;
         model.converge().await?;
         model.pair.mosquitto.stop()?;
@@ -235,7 +235,7 @@ async fn resend_retained_restores_what_a_peer_lost_in_a_crash() -> Result<()> {
             model.set(0, topic, "unsaved", 1).await?;
         }
         model.checkpoint().await?;
-        model.pair.proxy.cut().await;
+        model.pair.proxy.take_down().await;
         model.pair.mosquitto.crash()?;
         if restarts {
             model.pair.broker.crash()?;
@@ -254,8 +254,8 @@ async fn values_that_close_the_connection_are_not_repaired_forever() -> Result<(
     let pair = Pair::with_peer("max_packet_size 1000", "version: 3.1.1,", TOPICS).await?;
     let [here, there] = pair.sides()?;
     send(here, [Publish::new("out/small", "m").qos(1).retained()]).await?;
-    passes(here, "out/a", there).await?;
-    pair.proxy.cut().await;
+    assert_forwarded(here, "out/a", there).await?;
+    pair.proxy.take_down().await;
     send(
         here,
         ["both/1", "both/2", "out/3"].map(|topic| Publish::new(topic, [0; 2_000]).retained()),
@@ -263,6 +263,6 @@ async fn values_that_close_the_connection_are_not_repaired_forever() -> Result<(
     .await?;
     pair.proxy.restore();
     until_status(&pair.broker, "/out/undeliverable", 3).await?;
-    passes(here, "out/a", there).await?;
+    assert_forwarded(here, "out/a", there).await?;
     until_status(&pair.broker, "/out/undeliverable", 3).await
 }

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use anyhow::Result;
 use mainstem_tests::mqtt::{Login, Publish};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 
 use crate::peer::{
-    Mosquitto, Pair, bridge, passes, retained, send, start_connected, subscriber, until_status,
+    Mosquitto, Pair, assert_forwarded, bridge, retained, send, start_connected, subscriber, until_status,
 };
 use crate::proxy::Proxy;
 
@@ -34,7 +34,7 @@ async fn more_values_than_the_peer_queues_arrive_once() -> Result<()> {
         while topics.len() < COUNT {
             topics.insert(reader.take().await?.topic);
         }
-        proxy.cut().await;
+        proxy.take_down().await;
         // Deletions are reconciled last, so this one marks the end of the snapshot.
         send(there, [value(0, "")]).await?;
         proxy.restore();
@@ -54,7 +54,7 @@ async fn repeats_after_outage(pair: &Pair) -> Result<usize> {
         writer.publish(&value(name, name).qos(2)).await?;
         reader.take().await?;
     }
-    pair.proxy.cut().await;
+    pair.proxy.take_down().await;
     for message in [
         value("changed", "new"),
         value("deleted", ""),
@@ -172,8 +172,8 @@ async fn echoes_of_interrupted_probe(keys: &str) -> Result<Vec<String>> {
     });
     let mut remote = subscriber(there, "both/a").await?;
     send(here, [value("old").qos(2)]).await?;
-    tokio::time::timeout(PATIENCE, changes.changed()).await??;
-    proxy.cut().await;
+    tokio::time::timeout(WAIT_TIMEOUT, changes.changed()).await??;
+    proxy.take_down().await;
     let mut local = subscriber(here, "both/a").await?;
     send(
         here,
@@ -210,9 +210,9 @@ async fn a_large_silent_filter_is_renewed_only_if_the_session_may_lack_it() -> R
     const COUNT: usize = 120;
     let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
     let (there, is_renewed) = (mosquitto.address(), Arc::new(AtomicBool::new(false)));
-    let seen = Arc::clone(&is_renewed);
+    let renewed_flag = Arc::clone(&is_renewed);
     let proxy = Proxy::with_hook(there, move |kind, body| {
-        seen.fetch_or(kind == SUBSCRIBE && matches!(body, [.., b'#', 1 | 2]), Relaxed);
+        renewed_flag.fetch_or(kind == SUBSCRIBE && matches!(body, [.., b'#', 1 | 2]), Relaxed);
         true
     })?;
     let config = |qos| {
@@ -233,18 +233,18 @@ async fn a_large_silent_filter_is_renewed_only_if_the_session_may_lack_it() -> R
     .into_iter()
     .enumerate()
     {
-        passes(there, "in/probe", broker.address()?).await?;
+        assert_forwarded(there, "in/probe", broker.address()?).await?;
         // Flush the probe with other traffic. Its redelivery would show the bridge that the large filter is still subscribed.
         for _ in 0..3 {
-            passes(there, "busy", broker.address()?).await?;
+            assert_forwarded(there, "busy", broker.address()?).await?;
         }
-        proxy.cut().await;
-        std::fs::write(broker.server.folder().join("mainstem.yaml"), config(qos))?;
+        proxy.take_down().await;
+        std::fs::write(broker.server.dir().join("mainstem.yaml"), config(qos))?;
         broker.crash()?;
         if is_emptied {
             // Leave an empty session, as a CONNECT whose CONNACK is lost does on a peer that had lost the old session.
             Login::v5("site").connect(there).await?;
-            Login::v5("site").keeping().connect(there).await?;
+            Login::v5("site").persistent().connect(there).await?;
         }
         send(there, [Publish::new("busy", "m").qos(1), value(round, "")]).await?;
         let mut reader = subscriber(broker.address()?, &format!("in/{round}")).await?;
@@ -253,5 +253,5 @@ async fn a_large_silent_filter_is_renewed_only_if_the_session_may_lack_it() -> R
         reader.take_until("").await?;
         assert_eq!(is_renewed.load(Relaxed), expected, "round {round}");
     }
-    passes(there, "in/probe", broker.address()?).await
+    assert_forwarded(there, "in/probe", broker.address()?).await
 }

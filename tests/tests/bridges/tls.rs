@@ -33,19 +33,19 @@ sign expired localhost ca "" 0
 /// Starts a bridge that trusts `trusted` against a peer with the certificate `server`. Returns the connection error, or an empty
 /// string on success.
 async fn attempt(directory: &Path, server: &str, trusted: &str) -> Result<String> {
-    let at = directory.display();
+    let dir = directory.display();
     let mosquitto = Mosquitto::start_with(&format!(
-        "allow_anonymous true\ncafile {at}/ca.crt\ncertfile {at}/{server}.crt\nkeyfile {at}/{server}.key\nrequire_certificate true"
+        "allow_anonymous true\ncafile {dir}/ca.crt\ncertfile {dir}/{server}.crt\nkeyfile {dir}/{server}.key\nrequire_certificate true"
     ))?;
     let keys = format!(
-        "tls: {{ca_file: {at}/{trusted}.crt, cert_file: {at}/other.crt, key_file: {at}/other.key, server_name: localhost}},"
+        "tls: {{ca_file: {dir}/{trusted}.crt, cert_file: {dir}/other.crt, key_file: {dir}/other.key, server_name: localhost}},"
     );
     let broker = Broker::start_with(&bridge(mosquitto.address(), &keys, "{filter: a}"))?;
-    let seen = watch::until(&broker.server, "/bridgez", |seen| {
-        seen["bridges"][0]["state"] == "connected" || seen["bridges"][0]["error"].is_string()
+    let bridgez = watch::until(&broker.server, "/bridgez", |bridgez| {
+        bridgez["bridges"][0]["state"] == "connected" || bridgez["bridges"][0]["error"].is_string()
     })
     .await?;
-    Ok(seen["bridges"][0]["error"]
+    Ok(bridgez["bridges"][0]["error"]
         .as_str()
         .unwrap_or_default()
         .to_owned())
@@ -54,11 +54,11 @@ async fn attempt(directory: &Path, server: &str, trusted: &str) -> Result<String
 #[tokio::test]
 async fn device_certificates_are_verified() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let made = Command::new("sh")
+    let output = Command::new("sh")
         .args(["-ec", CERTIFICATES])
         .current_dir(&directory)
         .output()?;
-    ensure!(made.status.success(), "{made:?}");
+    ensure!(output.status.success(), "{output:?}");
     let expiry = tokio::time::sleep(std::time::Duration::from_secs(1));
     for (server, trusted) in [("self", "self"), ("v1", "ca"), ("v3", "ca"), ("chained", "ca")] {
         assert_eq!(attempt(directory.path(), server, trusted).await?, "", "{server}");
@@ -80,7 +80,7 @@ async fn device_certificates_are_verified() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_empty_section_means_tls() -> Result<()> {
+async fn an_empty_tls_section_enables_tls() -> Result<()> {
     const HANDSHAKE: u8 = 22;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;

@@ -8,37 +8,37 @@ use serde_json::Value;
 
 /// User that a command logs in as: the default one, or the system user.
 #[derive(Clone, Copy)]
-enum By {
+enum CliUser {
     Client,
     Operator,
 }
 
 /// Runs `nats` against the first node, and returns its stdout followed by its stderr.
-fn nats(cluster: &Cluster, by: By, line: &str) -> Result<String> {
+fn nats(cluster: &Cluster, user: CliUser, line: &str) -> Result<String> {
     let url = cluster.urls()?.swap_remove(0);
     let mut command = natscli(&url)?;
-    if let By::Operator = by {
+    if let CliUser::Operator = user {
         command.args(["--user", "sys", "--password", "secret"]);
     }
     let output = command.args(line.split(' ')).output()?;
-    let said =
+    let text =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "nats {line}: {}\n{said}", output.status);
-    Ok(said)
+    ensure!(output.status.success(), "nats {line}: {}\n{text}", output.status);
+    Ok(text)
 }
 
 /// Runs `nats` and requires its output to contain every string in `wanted`.
-fn says(cluster: &Cluster, by: By, line: &str, wanted: &[&str]) -> Result<()> {
-    let said = nats(cluster, by, line)?;
+fn expect_output(cluster: &Cluster, user: CliUser, line: &str, wanted: &[&str]) -> Result<()> {
+    let text = nats(cluster, user, line)?;
     for wanted in wanted {
-        ensure!(said.contains(wanted), "nats {line}: no {wanted:?} in\n{said}");
+        ensure!(text.contains(wanted), "nats {line}: no {wanted:?} in\n{text}");
     }
     Ok(())
 }
 
 /// Returns the names of the nodes that host stream `s`, leader first.
 fn nodes_of_stream(cluster: &Cluster) -> Result<Vec<String>> {
-    let info: Value = serde_json::from_str(&nats(cluster, By::Client, "stream info s --json")?)?;
+    let info: Value = serde_json::from_str(&nats(cluster, CliUser::Client, "stream info s --json")?)?;
     let leader = info["cluster"]["leader"].as_str().context("a leader")?;
     let others = info["cluster"]["replicas"].as_array().context("replicas")?;
     let others = others.iter().filter_map(|other| other["name"].as_str());
@@ -46,41 +46,49 @@ fn nodes_of_stream(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_looks_at_a_cluster_and_changes_it() -> Result<()> {
+async fn natscli_inspects_and_reconfigures_a_cluster() -> Result<()> {
     run(4, async |cluster| {
         publish(cluster, 0, "a", 3).await?;
-        nats(cluster, By::Client, "consumer add s c --pull --defaults")?;
+        nats(cluster, CliUser::Client, "consumer add s c --pull --defaults")?;
         let all = ["n0", "n1", "n2", "n3"];
         // Retry each report, because a new cluster's links, leaders and followers are still changing.
         for line in ["server list 4", "server report jetstream", "server report health"] {
-            until(line, async || says(cluster, By::Operator, line, &all).map(Some)).await?;
+            until(line, async || {
+                expect_output(cluster, CliUser::Operator, line, &all).map(Some)
+            })
+            .await?;
         }
         let leaders = ["Stream Leaders", "Consumer Leaders"];
-        says(
+        expect_output(
             cluster,
-            By::Operator,
+            CliUser::Operator,
             "server report jetstream --leaders",
             &leaders,
         )?;
-        says(
+        expect_output(
             cluster,
-            By::Operator,
+            CliUser::Operator,
             "server report connections",
             &["NATS CLI", "$SYS"],
         )?;
-        says(cluster, By::Operator, "server report accounts", &["$SYS"])?;
-        says(
+        expect_output(cluster, CliUser::Operator, "server report accounts", &["$SYS"])?;
+        expect_output(
             cluster,
-            By::Operator,
+            CliUser::Operator,
             "server info n2",
             &["Server information for n2", "JetStream"],
         )?;
         until("the stream has a leader and current replicas", async || {
             let leader = nodes_of_stream(cluster)?.swap_remove(0);
-            says(cluster, By::Client, "stream report", &[&format!("{leader}*")])?;
-            says(
+            expect_output(
                 cluster,
-                By::Client,
+                CliUser::Client,
+                "stream report",
+                &[&format!("{leader}*")],
+            )?;
+            expect_output(
+                cluster,
+                CliUser::Client,
                 "server check jetstream",
                 &["OK JetStream", "replicas_ok=1"],
             )?;
@@ -89,11 +97,11 @@ async fn an_operator_looks_at_a_cluster_and_changes_it() -> Result<()> {
         .await?;
 
         for line in ["stream cluster step-down s", "consumer cluster step-down s c"] {
-            says(cluster, By::Client, line, &["New leader elected"])?;
+            expect_output(cluster, CliUser::Client, line, &["New leader elected"])?;
         }
-        says(
+        expect_output(
             cluster,
-            By::Operator,
+            CliUser::Operator,
             "server cluster step-down",
             &["New leader elected"],
         )?;
@@ -101,7 +109,7 @@ async fn an_operator_looks_at_a_cluster_and_changes_it() -> Result<()> {
         let leaving = nodes_of_stream(cluster)?.swap_remove(1);
         nats(
             cluster,
-            By::Client,
+            CliUser::Client,
             &format!("stream cluster peer-remove s {leaving} --force"),
         )?;
         until("another node has the replica", async || {
@@ -115,7 +123,7 @@ async fn an_operator_looks_at_a_cluster_and_changes_it() -> Result<()> {
         let leaving = all[1..].iter().find(|name| leader != **name).context("a node")?;
         nats(
             cluster,
-            By::Operator,
+            CliUser::Operator,
             &format!("server cluster peer-remove {leaving} --force"),
         )?;
         let staying: Vec<&str> = all.into_iter().filter(|name| name != leaving).collect();

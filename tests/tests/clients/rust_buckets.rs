@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use mainstem_tests::clients::start_broker;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test]
 async fn key_value() -> Result<()> {
@@ -44,7 +44,7 @@ async fn key_value() -> Result<()> {
     ensure!(keys.is_empty(), "{keys:?}");
     let mut history = bucket.history("k").await?;
     let mut values = Vec::new();
-    while let Some(entry) = timeout(PATIENCE, history.next()).await? {
+    while let Some(entry) = timeout(RECEIVE_TIMEOUT, history.next()).await? {
         let entry = entry?;
         values.push((entry.operation, entry.value));
     }
@@ -59,7 +59,9 @@ async fn key_value() -> Result<()> {
         .context("an old revision")?;
     assert_eq!(old.value, "two");
     for wanted in ["k", "k", "k", "k", "other", "other"] {
-        let entry = timeout(PATIENCE, watch.next()).await?.context("the end")??;
+        let entry = timeout(RECEIVE_TIMEOUT, watch.next())
+            .await?
+            .context("the end")??;
         assert_eq!(entry.key, wanted);
     }
     context.delete_key_value("b").await?;

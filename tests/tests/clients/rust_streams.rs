@@ -15,20 +15,20 @@ use mainstem_tests::clients::start_broker;
 use mainstem_tests::server::{Server, Signal};
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn connect(server: &Server) -> Result<Context> {
     let client = async_nats::connect(server.nats_address()?.to_string()).await?;
     Ok(jetstream::new(client))
 }
 
-async fn begin() -> Result<(Server, Context)> {
+async fn setup() -> Result<(Server, Context)> {
     let server = start_broker()?;
     let context = connect(&server).await?;
     Ok((server, context))
 }
 
-fn named(name: &str) -> Config {
+fn stream_config(name: &str) -> Config {
     Config {
         name: name.to_owned(),
         subjects: vec![format!("{name}.>")],
@@ -42,7 +42,7 @@ fn numbers(range: std::ops::Range<usize>) -> Vec<String> {
 
 /// Creates a stream and publishes the payloads `0` to `count - 1`, waiting for each PubAck.
 async fn fill(context: &Context, name: &str, count: usize) -> Result<jetstream::stream::Stream> {
-    let stream = context.create_stream(named(name)).await?;
+    let stream = context.create_stream(stream_config(name)).await?;
     for number in 0..count {
         let ack = context
             .publish(format!("{name}.n"), number.to_string().into())
@@ -56,7 +56,7 @@ async fn fill(context: &Context, name: &str, count: usize) -> Result<jetstream::
 async fn fetch(consumer: &jetstream::consumer::PullConsumer, count: usize) -> Result<Vec<Message>> {
     let mut batch = consumer.fetch().max_messages(count).messages().await?;
     let mut messages = Vec::new();
-    while let Some(message) = timeout(PATIENCE, batch.next()).await? {
+    while let Some(message) = timeout(RECEIVE_TIMEOUT, batch.next()).await? {
         messages.push(message.map_err(anyhow::Error::from_boxed)?);
     }
     Ok(messages)
@@ -75,9 +75,9 @@ async fn confirm(message: &Message) -> Result<()> {
 
 #[tokio::test]
 async fn streams() -> Result<()> {
-    let (_server, context) = begin().await?;
+    let (_server, context) = setup().await?;
     let mut stream = fill(&context, "s", 5).await?;
-    let mut config = named("s");
+    let mut config = stream_config("s");
     config.description = Some("second".to_owned());
     let info = context.update_stream(config).await?;
     ensure!(info.config.description.as_deref() == Some("second"), "{info:?}");
@@ -100,7 +100,7 @@ async fn streams() -> Result<()> {
 
 #[tokio::test]
 async fn publish() -> Result<()> {
-    let (_server, context) = begin().await?;
+    let (_server, context) = setup().await?;
     fill(&context, "s", 0).await?;
     let message = |id: &str| {
         jetstream::message::PublishMessage::build()
@@ -138,7 +138,7 @@ async fn publish() -> Result<()> {
 
 #[tokio::test]
 async fn pull_and_acknowledge() -> Result<()> {
-    let (_server, context) = begin().await?;
+    let (_server, context) = setup().await?;
     let stream = fill(&context, "s", 6).await?;
     let config = pull::Config {
         durable_name: Some("worker".to_owned()),
@@ -178,7 +178,7 @@ async fn pull_and_acknowledge() -> Result<()> {
 
 #[tokio::test]
 async fn a_pull_consumer_streams() -> Result<()> {
-    let (_server, context) = begin().await?;
+    let (_server, context) = setup().await?;
     let stream = fill(&context, "s", 0).await?;
     let consumer = stream.create_consumer(pull::Config::default()).await?;
     let mut messages = consumer.stream().max_messages_per_batch(50).messages().await?;
@@ -190,7 +190,9 @@ async fn a_pull_consumer_streams() -> Result<()> {
         anyhow::Ok(())
     });
     for wanted in numbers(0..1000) {
-        let message = timeout(PATIENCE, messages.next()).await?.context("the end")??;
+        let message = timeout(RECEIVE_TIMEOUT, messages.next())
+            .await?
+            .context("the end")??;
         assert_eq!(message.payload, wanted);
         message.ack().await.map_err(anyhow::Error::from_boxed)?;
     }
@@ -199,7 +201,7 @@ async fn a_pull_consumer_streams() -> Result<()> {
 
 #[tokio::test]
 async fn push_and_ordered() -> Result<()> {
-    let (_server, context) = begin().await?;
+    let (_server, context) = setup().await?;
     let stream = fill(&context, "s", 300).await?;
     let config = push::Config {
         deliver_subject: context.client().new_inbox(),
@@ -221,11 +223,17 @@ async fn push_and_ordered() -> Result<()> {
         .await?;
     context.publish("s.n", "300".into()).await?.await?;
     for wanted in numbers(0..301) {
-        let message = timeout(PATIENCE, pushed.next()).await?.context("the end")??;
+        let message = timeout(RECEIVE_TIMEOUT, pushed.next())
+            .await?
+            .context("the end")??;
         assert_eq!(message.payload, wanted);
-        let message = timeout(PATIENCE, ordered.next()).await?.context("the end")??;
+        let message = timeout(RECEIVE_TIMEOUT, ordered.next())
+            .await?
+            .context("the end")??;
         assert_eq!(message.payload, wanted);
-        let message = timeout(PATIENCE, pulled.next()).await?.context("the end")??;
+        let message = timeout(RECEIVE_TIMEOUT, pulled.next())
+            .await?
+            .context("the end")??;
         assert_eq!(message.payload, wanted);
     }
     Ok(())
@@ -233,7 +241,7 @@ async fn push_and_ordered() -> Result<()> {
 
 #[tokio::test]
 async fn filters() -> Result<()> {
-    let (_server, context) = begin().await?;
+    let (_server, context) = setup().await?;
     let stream = fill(&context, "s", 0).await?;
     for subject in ["s.a", "s.b", "s.c", "s.a"] {
         context.publish(subject, subject.into()).await?.await?;
@@ -265,8 +273,8 @@ async fn filters() -> Result<()> {
 
 #[tokio::test]
 async fn messages() -> Result<()> {
-    let (_server, context) = begin().await?;
-    let mut config = named("s");
+    let (_server, context) = setup().await?;
+    let mut config = stream_config("s");
     config.allow_direct = true;
     let stream = context.create_stream(config).await?;
     let mut headers = HeaderMap::new();
@@ -301,9 +309,9 @@ async fn messages() -> Result<()> {
 
 #[tokio::test]
 async fn data_outlives_a_restart() -> Result<()> {
-    let (mut server, context) = begin().await?;
+    let (mut server, context) = setup().await?;
     let stream = fill(&context, "kept", 200).await?;
-    let mut memory = named("memory");
+    let mut memory = stream_config("memory");
     memory.storage = StorageType::Memory;
     context.create_stream(memory).await?;
     let config = pull::Config {

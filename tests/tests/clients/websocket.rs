@@ -7,7 +7,7 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 use futures_util::{SinkExt, StreamExt};
 use mainstem_tests::server::Server;
 use mainstem_tests::watch::{start, until};
-use mainstem_tests::wire::{PATIENCE, Wire, publication};
+use mainstem_tests::wire::{WAIT_TIMEOUT, Wire, encode_publish};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -61,7 +61,7 @@ impl Plain {
     }
 
     async fn next(&mut self) -> Result<Message> {
-        let next = timeout(PATIENCE, self.stream.next()).await;
+        let next = timeout(WAIT_TIMEOUT, self.stream.next()).await;
         next.context("nothing comes")?
             .context("the end")?
             .map_err(Into::into)
@@ -113,7 +113,7 @@ async fn messages_of_every_size_pass_both_ways() -> Result<()> {
     // Sizes at the boundaries of the frame length encodings, and the maximum payload.
     for size in [0, 1, 125, 126, 127, 4096, 65_535, 65_536, 65_537, 1 << 20] {
         let body = payload(size);
-        ws.send(publication("to.tcp", &body)).await?;
+        ws.send(encode_publish("to.tcp", &body)).await?;
         ensure!(
             tcp.message().await?.payload == body,
             "{size} bytes changed on their way in"
@@ -132,16 +132,16 @@ async fn messages_of_every_size_pass_both_ways() -> Result<()> {
 }
 
 #[tokio::test]
-async fn commands_may_be_cut_into_messages_anywhere() -> Result<()> {
+async fn commands_may_be_split_across_websocket_messages() -> Result<()> {
     let server = start(CONFIG)?;
     let mut tcp = tcp_subscriber(server.nats_address()?, "a").await?;
     let mut ws = Plain::login(&server).await?;
-    for byte in publication("a", "hello") {
+    for byte in encode_publish("a", "hello") {
         ws.send([byte]).await?;
     }
     assert_eq!(tcp.message().await?.payload, b"hello");
     let many: Vec<u8> = (0..1000)
-        .flat_map(|number| publication("a", number.to_string()))
+        .flat_map(|number| encode_publish("a", number.to_string()))
         .collect();
     for piece in many.chunks(777) {
         ws.send(piece).await?;
@@ -153,7 +153,7 @@ async fn commands_may_be_cut_into_messages_anywhere() -> Result<()> {
 }
 
 #[tokio::test]
-async fn pings_of_the_websocket_are_answered() -> Result<()> {
+async fn websocket_pings_get_pongs() -> Result<()> {
     let server = start(CONFIG)?;
     let mut ws = Plain::login(&server).await?;
     ws.stream.send(Message::Ping("there?".into())).await?;
@@ -170,12 +170,14 @@ async fn pings_of_the_websocket_are_answered() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_close_frame_is_answered_and_the_connection_is_gone() -> Result<()> {
+async fn a_close_frame_ends_the_connection() -> Result<()> {
     let server = start(CONFIG)?;
     let mut ws = Plain::login(&server).await?;
     ws.stream.close(None).await?;
     let rest = async { while let Some(Ok(_)) = ws.stream.next().await {} };
-    timeout(PATIENCE, rest).await.context("no answer to the close")?;
+    timeout(WAIT_TIMEOUT, rest)
+        .await
+        .context("no answer to the close")?;
     until(&server, "/varz", |varz| varz["connections"] == 0).await?;
     Ok(())
 }
@@ -184,7 +186,7 @@ async fn a_close_frame_is_answered_and_the_connection_is_gone() -> Result<()> {
 async fn the_server_closes_with_a_code() -> Result<()> {
     let server = start(&format!("max_payload: 100\n{CONFIG}"))?;
     let mut too_large = Plain::login(&server).await?;
-    too_large.send(publication("a", [b'x'; 101])).await?;
+    too_large.send(encode_publish("a", [b'x'; 101])).await?;
     too_large.read_to(b"-ERR 'Maximum Payload Violation'\r\n").await?;
     assert_eq!(too_large.close_code().await?, CloseCode::Size);
     let mut nonsense = Plain::login(&server).await?;
@@ -281,7 +283,7 @@ impl Deflating {
             if let Some(bytes) = self.inbox.take_to(end) {
                 return Ok((bytes, compressed));
             }
-            compressed |= timeout(PATIENCE, self.receive())
+            compressed |= timeout(WAIT_TIMEOUT, self.receive())
                 .await
                 .context("nothing comes")??;
         }
@@ -317,7 +319,7 @@ async fn compressed_messages_pass_both_ways() -> Result<()> {
     let mut compressed = false;
     for size in [0, 1, 100, 65_536, 1 << 20] {
         let body = payload(size);
-        ws.send(publication("to.tcp", &body)).await?;
+        ws.send(encode_publish("to.tcp", &body)).await?;
         ensure!(
             tcp.message().await?.payload == body,
             "{size} bytes changed on their way in"
@@ -335,7 +337,7 @@ async fn compressed_messages_pass_both_ways() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_compressed_message_that_is_a_bomb_ends_only_its_connection() -> Result<()> {
+async fn decompression_bomb_closes_only_its_connection() -> Result<()> {
     let server = start(CONFIG)?;
     let mut tcp = tcp_subscriber(server.nats_address()?, "a").await?;
     let mut bomb = Deflating::login(&server).await?;
@@ -345,7 +347,7 @@ async fn a_compressed_message_that_is_a_bomb_ends_only_its_connection() -> Resul
     line.resize(256 << 20, b' ');
     drop(bomb.send(line).await);
     let rest = async { while bomb.receive().await.is_ok() {} };
-    timeout(PATIENCE, rest).await.context("it is still served")?;
+    timeout(WAIT_TIMEOUT, rest).await.context("it is still served")?;
     let grown = mainstem_tests::watch::memory(&server)?.peak - before;
     ensure!(grown < 32 << 20, "grew by {grown} bytes");
     tcp.publish("a", "fine").await?;

@@ -9,8 +9,8 @@ use mainstem_tests::wire::Wire;
 use serde_json::{Value, json};
 
 /// Checks that nodes listening on a wildcard address are reachable through `host`, as given in their peers' routes.
-async fn anywhere(host: &str) -> Result<()> {
-    let cluster = Cluster::start_anywhere(3, host).await?;
+async fn check_wildcard_listeners(host: &str) -> Result<()> {
+    let cluster = Cluster::start_on_all_interfaces(3, host).await?;
     let test = async {
         let config = json!({"subjects": ["s"], "num_replicas": 3});
         cluster.create_stream(0, "s", config).await?;
@@ -29,17 +29,17 @@ async fn anywhere(host: &str) -> Result<()> {
         Ok(())
     };
     let result: Result<()> = test.await;
-    result.map_err(|error| cluster.explain(error))
+    result.map_err(|error| cluster.attach_logs(error))
 }
 
 #[tokio::test]
-async fn nodes_that_listen_everywhere_are_reached_by_address() -> Result<()> {
-    anywhere("127.0.0.1").await
+async fn wildcard_listeners_are_reachable_by_ip_address() -> Result<()> {
+    check_wildcard_listeners("127.0.0.1").await
 }
 
 #[tokio::test]
-async fn nodes_that_listen_everywhere_are_reached_by_name() -> Result<()> {
-    anywhere("localhost").await
+async fn wildcard_listeners_are_reachable_by_host_name() -> Result<()> {
+    check_wildcard_listeners("localhost").await
 }
 
 const WEBSOCKET: &str = "websocket { listen: \"127.0.0.1:-1\", no_tls: true }\n";
@@ -49,20 +49,20 @@ fn count(varz: &Value, key: &str) -> usize {
 }
 
 #[tokio::test]
-async fn clients_are_told_of_nodes_that_want_it() -> Result<()> {
+async fn no_advertise_hides_a_node_from_connect_urls() -> Result<()> {
     let mut cluster = Cluster::start_with(2, WEBSOCKET).await?;
     let test = async |cluster: &mut Cluster| {
-        let hidden = cluster.add_inside("no_advertise: true")?;
+        let hidden = cluster.add_with_cluster_block("no_advertise: true")?;
         let mut client = Wire::login(cluster.node(hidden).nats_address()?, "").await?;
         client.send("SUB x 1\r\n").await?;
         client.round_trip().await?;
         for number in 0..2 {
             // A node sends its client URLs before its subscription interest, so waiting for the interest covers both.
-            let wants = |route: &Value| route["remote_name"] == "n2" && route["subscriptions"] != 0;
+            let has_interest = |route: &Value| route["remote_name"] == "n2" && route["subscriptions"] != 0;
             watch::until(cluster.node(number), "/routez", |routez| {
                 routez["routes"]
                     .as_array()
-                    .is_some_and(|all| all.iter().any(wants))
+                    .is_some_and(|all| all.iter().any(has_interest))
             })
             .await?;
             let varz = watch::until(cluster.node(number), "/varz", |varz| {
@@ -84,5 +84,5 @@ async fn clients_are_told_of_nodes_that_want_it() -> Result<()> {
         Ok(())
     };
     let result: Result<()> = test(&mut cluster).await;
-    result.map_err(|error| cluster.explain(error))
+    result.map_err(|error| cluster.attach_logs(error))
 }

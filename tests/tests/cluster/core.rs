@@ -6,34 +6,34 @@ use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::{Cluster, free_base};
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::server::{Launch, PATIENCE, Server};
+use mainstem_tests::server::{Launch, Server, WAIT_TIMEOUT};
 use mainstem_tests::watch;
 use mainstem_tests::wire::Wire;
 use serde_json::json;
 use tokio::time::timeout;
 
 /// Delay between publish attempts while subscription interest propagates to other nodes.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Waits until a message published on `from` reaches a subscriber on `to`.
-async fn reaches(from: &Server, to: &Server) -> Result<()> {
+async fn await_delivery(from: &Server, to: &Server) -> Result<()> {
     let mut subscriber = Wire::login(to.nats_address()?, "").await?;
     subscriber.send("SUB news 1\r\n").await?;
     subscriber.round_trip().await?;
     let mut publisher = Wire::login(from.nats_address()?, "").await?;
-    let trying = async {
+    let attempts = async {
         loop {
             publisher.publish("news", "x").await?;
-            if let Ok(message) = timeout(PAUSE, subscriber.message()).await {
+            if let Ok(message) = timeout(RETRY_DELAY, subscriber.message()).await {
                 return message.map(drop);
             }
         }
     };
-    timeout(PATIENCE, trying).await.context("nothing came")?
+    timeout(WAIT_TIMEOUT, attempts).await.context("nothing came")?
 }
 
 #[tokio::test]
-async fn they_need_no_majority() -> Result<()> {
+async fn core_messages_need_no_quorum() -> Result<()> {
     Cluster::run(5, async |cluster| {
         watch::until(cluster.node(0), "/raftz", |raftz| {
             raftz["$SYS"]["_meta_"]["size"] == 5
@@ -42,17 +42,20 @@ async fn they_need_no_majority() -> Result<()> {
         for number in 2..5 {
             cluster.kill(number)?;
         }
-        reaches(cluster.node(0), cluster.node(1)).await?;
-        reaches(cluster.node(1), cluster.node(0)).await?;
-        let made = Api::open(cluster.node(0)).await?.stream("t", json!({})).await;
-        ensure!(made.is_err(), "a stream was made without a majority: {made:?}");
+        await_delivery(cluster.node(0), cluster.node(1)).await?;
+        await_delivery(cluster.node(1), cluster.node(0)).await?;
+        let created = Api::open(cluster.node(0)).await?.stream("t", json!({})).await;
+        ensure!(
+            created.is_err(),
+            "a stream was made without a majority: {created:?}"
+        );
         Ok(())
     })
     .await
 }
 
 #[tokio::test]
-async fn they_need_no_streams() -> Result<()> {
+async fn core_messages_need_no_jetstream() -> Result<()> {
     let base = free_base(&[1])?;
     let start = |port: u16| {
         let config = format!(
@@ -63,6 +66,6 @@ async fn they_need_no_streams() -> Result<()> {
         Launch::nats_server(&binaries::broker()?, &config)?.start()
     };
     let (one, other) = (start(base)?, start(base + 1)?);
-    reaches(&one, &other).await?;
-    reaches(&other, &one).await
+    await_delivery(&one, &other).await?;
+    await_delivery(&other, &one).await
 }

@@ -9,60 +9,60 @@ use anyhow::{Context as _, Result, bail, ensure};
 use async_nats::jetstream::consumer::pull;
 use futures_util::StreamExt as _;
 use mainstem_tests::cluster::Cluster;
-use mainstem_tests::faultfs::Errors;
+use mainstem_tests::faultfs::ErrorInjector;
 use mainstem_tests::operator::{
-    CONFIG, check, context, publish, run, run_of, until, until_spread, until_voting,
+    CONFIG, check, context, publish, run, run_binary, until, until_spread, until_voting,
 };
 use rustix::io::Errno;
 use serde_json::json;
 
-fn store(cluster: &Cluster, number: usize) -> PathBuf {
-    cluster.node(number).folder().join("store").join("jetstream")
+fn data_dir(cluster: &Cluster, number: usize) -> PathBuf {
+    cluster.node(number).dir().join("store").join("jetstream")
 }
 
 /// Applies `corrupt` to the largest file whose name ends in `suffix`.
-fn damage(folder: &Path, ending: &str, with: impl Fn(&mut Vec<u8>)) -> Result<()> {
+fn damage(dir: &Path, suffix: &str, corrupt: impl Fn(&mut Vec<u8>)) -> Result<()> {
     let mut files = Vec::new();
-    collect(folder, ending, &mut files)?;
+    collect_files(dir, suffix, &mut files)?;
     files.sort();
     let (_, file) = files
         .last()
-        .with_context(|| format!("no {ending} in {}", folder.display()))?;
+        .with_context(|| format!("no {suffix} in {}", dir.display()))?;
     let mut bytes = std::fs::read(file)?;
-    with(&mut bytes);
+    corrupt(&mut bytes);
     Ok(std::fs::write(file, bytes)?)
 }
 
-fn collect(folder: &Path, ending: &str, files: &mut Vec<(u64, PathBuf)>) -> Result<()> {
-    for entry in std::fs::read_dir(folder)? {
+fn collect_files(dir: &Path, suffix: &str, files: &mut Vec<(u64, PathBuf)>) -> Result<()> {
+    for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let meta = entry.metadata()?;
         if meta.is_dir() {
-            collect(&entry.path(), ending, files)?;
-        } else if entry.file_name().to_string_lossy().ends_with(ending) {
+            collect_files(&entry.path(), suffix, files)?;
+        } else if entry.file_name().to_string_lossy().ends_with(suffix) {
             files.push((meta.len(), entry.path()));
         }
     }
     Ok(())
 }
 
-fn flip(bytes: &mut [u8]) {
+fn flip_middle_bit(bytes: &mut [u8]) {
     let middle = bytes.len() / 2;
     if let Some(byte) = bytes.get_mut(middle) {
         *byte ^= 0x40;
     }
 }
 
-fn cut(bytes: &mut Vec<u8>) {
+fn truncate_to_half(bytes: &mut Vec<u8>) {
     bytes.truncate(bytes.len() / 2);
 }
 
 /// Waits until a node has quarantined its data directory and rejoined with a new ID. Until then, its peers still count its old
 /// ID.
-async fn until_anew(cluster: &Cluster, number: usize) -> Result<()> {
-    for said in ["quarantined as", "rejoined its cluster"] {
-        until(&format!("n{number} logs {said:?}"), async || {
-            Ok(cluster.node(number).log().contains(said).then_some(()))
+async fn until_rejoined(cluster: &Cluster, number: usize) -> Result<()> {
+    for text in ["quarantined as", "rejoined its cluster"] {
+        until(&format!("n{number} logs {text:?}"), async || {
+            Ok(cluster.node(number).log().contains(text).then_some(()))
         })
         .await?;
     }
@@ -70,20 +70,21 @@ async fn until_anew(cluster: &Cluster, number: usize) -> Result<()> {
 }
 
 /// Damages a stopped node's data directory with `corrupt`, and checks that the node rejoins with a new ID and no data is lost.
-async fn damaged(hurt: impl Fn(&Path) -> Result<()>) -> Result<()> {
+async fn check_recovery_from_damage(corrupt: impl Fn(&Path) -> Result<()>) -> Result<()> {
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 100).await?;
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(2)?;
-        let folder = store(cluster, 2);
-        hurt(&folder)?;
+        let dir = data_dir(cluster, 2);
+        corrupt(&dir)?;
         cluster.start_again(2)?;
-        until_anew(cluster, 2).await?;
+        until_rejoined(cluster, 2).await?;
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
-        let aside = std::fs::read_dir(folder.parent().context("a parent")?)?;
-        let is_aside = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with("jetstream.damaged-");
+        let siblings = std::fs::read_dir(dir.parent().context("a parent")?)?;
+        let is_quarantined =
+            |name: &std::ffi::OsStr| name.to_string_lossy().starts_with("jetstream.damaged-");
         ensure!(
-            aside.flatten().any(|entry| is_aside(&entry.file_name())),
+            siblings.flatten().any(|entry| is_quarantined(&entry.file_name())),
             "nothing is set aside"
         );
         acknowledged.extend(publish(cluster, 2, "after", 20).await?);
@@ -96,39 +97,39 @@ async fn damaged(hurt: impl Fn(&Path) -> Result<()>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_byte_in_one_log_is_no_loss() -> Result<()> {
-    damaged(|folder| damage(&folder.join("log"), ".log", |bytes| flip(bytes))).await
+async fn corrupt_log_on_one_node_loses_no_data() -> Result<()> {
+    check_recovery_from_damage(|dir| damage(&dir.join("log"), ".log", |bytes| flip_middle_bit(bytes))).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_is_cut_is_no_loss() -> Result<()> {
-    damaged(|folder| damage(&folder.join("log"), ".log", cut)).await
+async fn truncated_log_loses_no_data() -> Result<()> {
+    check_recovery_from_damage(|dir| damage(&dir.join("log"), ".log", truncate_to_half)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_is_gone_is_no_loss() -> Result<()> {
-    damaged(|folder| Ok(std::fs::remove_dir_all(folder.join("log"))?)).await
+async fn deleted_log_loses_no_data() -> Result<()> {
+    check_recovery_from_damage(|dir| Ok(std::fs::remove_dir_all(dir.join("log"))?)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_that_is_rolled_back_is_no_loss() -> Result<()> {
+async fn rolled_back_data_dir_loses_no_data() -> Result<()> {
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 20).await?;
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(2)?;
-        let folder = store(cluster, 2);
-        let old = folder.with_extension("old");
-        copy(&folder, &old)?;
+        let dir = data_dir(cluster, 2);
+        let old = dir.with_extension("old");
+        copy(&dir, &old)?;
         for round in ["one", "two"] {
             cluster.start_again(2)?;
             acknowledged.extend(publish(cluster, 0, round, 20).await?);
             until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
             cluster.kill(2)?;
         }
-        std::fs::remove_dir_all(&folder)?;
-        copy(&old, &folder)?;
+        std::fs::remove_dir_all(&dir)?;
+        copy(&old, &dir)?;
         cluster.start_again(2)?;
-        until_anew(cluster, 2).await?;
+        until_rejoined(cluster, 2).await?;
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(0)?;
         check(cluster, 1, &acknowledged).await
@@ -138,31 +139,31 @@ async fn a_folder_that_is_rolled_back_is_no_loss() -> Result<()> {
 
 /// The restored copy dates from the node's latest run, so no later start reveals the rollback.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_that_is_rolled_back_within_a_run_is_no_loss() -> Result<()> {
+async fn data_dir_rolled_back_within_one_run_loses_no_data() -> Result<()> {
     const ROUNDS: usize = 5;
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 20).await?;
         for round in 0..ROUNDS {
             until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
             let leader = leader(cluster).await?;
-            let away = (0..3).find(|node| *node != leader).context("a follower")?;
-            let folder = store(cluster, away);
-            let old = folder.with_extension(format!("old-{round}"));
-            cluster.pause(away)?;
-            let copied = copy(&folder, &old);
-            cluster.resume(away)?;
+            let follower = (0..3).find(|node| *node != leader).context("a follower")?;
+            let dir = data_dir(cluster, follower);
+            let old = dir.with_extension(format!("old-{round}"));
+            cluster.pause(follower)?;
+            let copied = copy(&dir, &old);
+            cluster.resume(follower)?;
             copied?;
             acknowledged.extend(publish(cluster, leader, &format!("after-{round}"), 20).await?);
             until_spread(cluster, leader, &["n0", "n1", "n2"]).await?;
-            cluster.kill(away)?;
-            std::fs::remove_dir_all(&folder)?;
-            std::fs::rename(&old, &folder)?;
-            cluster.start_again(away)?;
-            let log = cluster.node(away).await_log("Server is ready")?;
+            cluster.kill(follower)?;
+            std::fs::remove_dir_all(&dir)?;
+            std::fs::rename(&old, &dir)?;
+            cluster.start_again(follower)?;
+            let log = cluster.node(follower).await_log("Server is ready")?;
             if log.contains("quarantined as") {
                 until_spread(cluster, leader, &["n0", "n1", "n2"]).await?;
                 cluster.kill(leader)?;
-                return check(cluster, away, &acknowledged).await;
+                return check(cluster, follower, &acknowledged).await;
             }
             // On a busy host, leadership may have passed to a node that does not know this follower's progress. Try again.
         }
@@ -189,13 +190,13 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_number_that_is_gone_is_no_loss() -> Result<()> {
-    damaged(|folder| Ok(std::fs::remove_file(folder.join("node"))?)).await
+async fn deleted_node_id_file_loses_no_data() -> Result<()> {
+    check_recovery_from_damage(|dir| Ok(std::fs::remove_file(dir.join("node"))?)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_node_is_rebuilt_by_those_that_joined_it() -> Result<()> {
-    let mut cluster = Cluster::start_from_one(3, CONFIG)?;
+async fn seed_node_is_rebuilt_from_its_peers() -> Result<()> {
+    let mut cluster = Cluster::start_from_seed(3, CONFIG)?;
     let test = async |cluster: &mut Cluster| {
         let all = ["n0", "n1", "n2"];
         cluster.await_ready().await?;
@@ -205,9 +206,11 @@ async fn the_first_node_is_rebuilt_by_those_that_joined_it() -> Result<()> {
         let mut acknowledged = publish(cluster, 0, "before", 100).await?;
         until_spread(cluster, 1, &all).await?;
         cluster.kill(0)?;
-        damage(&store(cluster, 0).join("log"), ".log", |bytes| flip(bytes))?;
+        damage(&data_dir(cluster, 0).join("log"), ".log", |bytes| {
+            flip_middle_bit(bytes)
+        })?;
         cluster.start_again(0)?;
-        until_anew(cluster, 0).await?;
+        until_rejoined(cluster, 0).await?;
         until_spread(cluster, 1, &all).await?;
         // The node remembers its peers without configured routes, even after rejoining.
         cluster.kill(0)?;
@@ -219,18 +222,18 @@ async fn the_first_node_is_rebuilt_by_those_that_joined_it() -> Result<()> {
         check(cluster, 0, &acknowledged).await
     };
     let tested = test(&mut cluster).await;
-    tested.map_err(|error| cluster.explain(error))
+    tested.map_err(|error| cluster.attach_logs(error))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_began_anew_may_start_again() -> Result<()> {
+async fn rejoined_node_can_restart() -> Result<()> {
     run(3, async |cluster| {
         let acknowledged = publish(cluster, 0, "before", 20).await?;
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(2)?;
-        std::fs::remove_dir_all(store(cluster, 2).join("log"))?;
+        std::fs::remove_dir_all(data_dir(cluster, 2).join("log"))?;
         cluster.start_again(2)?;
-        until_anew(cluster, 2).await?;
+        until_rejoined(cluster, 2).await?;
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(2)?;
         cluster.start_again(2)?;
@@ -241,13 +244,13 @@ async fn a_node_that_began_anew_may_start_again() -> Result<()> {
 }
 
 /// Payload size. [`MESSAGE_COUNT`] of these exceed a node's in-memory cache, so the first ones must be read from disk.
-const LARGE: usize = 200_000;
-const MANY: u64 = 600;
+const PAYLOAD_BYTES: usize = 200_000;
+const MESSAGE_COUNT: u64 = 600;
 
 async fn publish_many(cluster: &Cluster) -> Result<()> {
     let large = context(cluster, 0).await?;
-    for number in 0..MANY {
-        let publish = large.publish("s.large", vec![number as u8; LARGE].into());
+    for number in 0..MESSAGE_COUNT {
+        let publish = large.publish("s.large", vec![number as u8; PAYLOAD_BYTES].into());
         publish.await?.await?;
     }
     Ok(())
@@ -255,32 +258,32 @@ async fn publish_many(cluster: &Cluster) -> Result<()> {
 
 /// With unreadable disk sectors, leadership moves to another node, consumers continue, and the affected node rejoins empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_disk_can_not_read_is_no_loss() -> Result<()> {
-    let errors = Errors::new()?;
-    run_of(&errors.program()?, 3, async |cluster| {
+async fn disk_read_errors_lose_no_data() -> Result<()> {
+    let errors = ErrorInjector::new()?;
+    run_binary(&errors.program()?, 3, async |cluster| {
         publish_many(cluster).await?;
         let acknowledged = publish(cluster, 0, "before", 20).await?;
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
         let leader = leader(cluster).await?;
         let other = (leader + 1) % 3;
         let mut files = Vec::new();
-        collect(&store(cluster, leader).join("log"), ".sst", &mut files)?;
+        collect_files(&data_dir(cluster, leader).join("log"), ".sst", &mut files)?;
         let (_, largest) = files.iter().max().context("a file")?;
-        errors.order("r", Errno::IO, largest)?;
+        errors.inject("r", Errno::IO, largest)?;
         let stream = context(cluster, other).await?.get_stream("s").await?;
         let config = pull::Config {
             durable_name: Some("reader".to_owned()),
             ..pull::Config::default()
         };
         let consumer = stream.create_consumer(config).await?;
-        let (mut seen, mut is_whole) = (BTreeSet::new(), false);
+        let (mut seen, mut is_disk_healthy) = (BTreeSet::new(), false);
         until(
             "the consumer has had all, and the folder is set aside",
             async || {
-                if !is_whole && cluster.node(leader).log().contains("quarantined as") {
+                if !is_disk_healthy && cluster.node(leader).log().contains("quarantined as") {
                     // The new data directory would occupy other sectors.
-                    errors.end()?;
-                    is_whole = true;
+                    errors.clear()?;
+                    is_disk_healthy = true;
                 }
                 let mut messages = consumer.fetch().max_messages(100).messages().await?;
                 while let Some(message) = messages.next().await {
@@ -288,7 +291,7 @@ async fn what_a_disk_can_not_read_is_no_loss() -> Result<()> {
                     seen.insert(message.info().map_err(anyhow::Error::from_boxed)?.stream_sequence);
                     message.ack().await.map_err(anyhow::Error::from_boxed)?;
                 }
-                Ok((seen.len() as u64 >= MANY + 20).then_some(()))
+                Ok((seen.len() as u64 >= MESSAGE_COUNT + 20).then_some(()))
             },
         )
         .await?;
@@ -300,10 +303,10 @@ async fn what_a_disk_can_not_read_is_no_loss() -> Result<()> {
                 .then_some(()))
         })
         .await?;
-        if !is_whole {
-            errors.end()?;
+        if !is_disk_healthy {
+            errors.clear()?;
         }
-        until_anew(cluster, leader).await?;
+        until_rejoined(cluster, leader).await?;
         until_spread(cluster, other, &["n0", "n1", "n2"]).await?;
         check(cluster, leader, &acknowledged).await
     })
@@ -311,22 +314,22 @@ async fn what_a_disk_can_not_read_is_no_loss() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_damaged_while_a_node_runs_is_no_loss() -> Result<()> {
+async fn corruption_on_a_running_node_loses_no_data() -> Result<()> {
     run(3, async |cluster| {
         publish_many(cluster).await?;
         let acknowledged = publish(cluster, 0, "before", 20).await?;
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
-        let folder = store(cluster, 2).join("log");
+        let dir = data_dir(cluster, 2).join("log");
         let mut files = Vec::new();
-        for ending in [".log", ".sst", ".blob"] {
-            collect(&folder, ending, &mut files)?;
+        for suffix in [".log", ".sst", ".blob"] {
+            collect_files(&dir, suffix, &mut files)?;
         }
         for (_, file) in &files {
-            damage_inside(file)?;
+            corrupt_in_place(file)?;
         }
         let stream = context(cluster, 2).await?.get_stream("s").await?;
         until("the node has read what is damaged", async || {
-            for sequence in 1..=MANY {
+            for sequence in 1..=MESSAGE_COUNT {
                 // The node may already have stopped.
                 drop(stream.direct_get(sequence).await);
             }
@@ -334,15 +337,15 @@ async fn what_is_damaged_while_a_node_runs_is_no_loss() -> Result<()> {
             Ok(log.contains("quarantined as").then_some(()))
         })
         .await?;
-        until_anew(cluster, 2).await?;
+        until_rejoined(cluster, 2).await?;
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(0)?;
         check(cluster, 2, &acknowledged).await?;
         let stream = context(cluster, 2).await?.get_stream("s").await?;
-        for sequence in 1..=MANY {
+        for sequence in 1..=MESSAGE_COUNT {
             let message = stream.get_raw_message(sequence).await?;
             ensure!(
-                message.payload == vec![(sequence - 1) as u8; LARGE],
+                message.payload == vec![(sequence - 1) as u8; PAYLOAD_BYTES],
                 "{sequence} is another one"
             );
         }
@@ -352,7 +355,7 @@ async fn what_is_damaged_while_a_node_runs_is_no_loss() -> Result<()> {
 }
 
 /// Flips one bit every 64 KiB, in place.
-fn damage_inside(file: &Path) -> Result<()> {
+fn corrupt_in_place(file: &Path) -> Result<()> {
     let file = std::fs::OpenOptions::new().read(true).write(true).open(file)?;
     let len = file.metadata()?.len();
     let mut byte = [0];

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::operations::{CONFIG, cluster_status};
 
 /// Log prefix of the node's cluster listen address.
-const ROUTES: &str = "Listening for route connections on ";
+const ROUTE_LISTENER_LOG: &str = "Listening for route connections on ";
 
 fn config(cluster: &str, routes: &[&str], block: &str) -> String {
     let routes: Vec<String> = routes.iter().map(|route| format!("\"nats://{route}\"")).collect();
@@ -28,63 +28,63 @@ fn start(config: &str) -> Result<Server> {
 }
 
 /// Returns the node's cluster listen address. Waits for the log line, which can appear after the node is ready.
-fn routes_of(node: &Server) -> Result<String> {
-    node.await_log(ROUTES)?;
-    Ok(node.logged_address(ROUTES)?.to_string())
+fn route_address(node: &Server) -> Result<String> {
+    node.await_log(ROUTE_LISTENER_LOG)?;
+    Ok(node.logged_address(ROUTE_LISTENER_LOG)?.to_string())
 }
 
 /// Waits for a log line that contains both strings.
-async fn line_with(node: &Server, one: &str, other: &str) -> Result<()> {
-    let is_it = |line: &str| line.contains(one) && line.contains(other);
-    let said = until(other, async || Ok(node.log().lines().any(is_it).then_some(()))).await;
-    said.with_context(|| format!("{one}: {}", node.log()))
+async fn await_log_line(node: &Server, one: &str, other: &str) -> Result<()> {
+    let has_both = |line: &str| line.contains(one) && line.contains(other);
+    let found = until(other, async || Ok(node.log().lines().any(has_both).then_some(()))).await;
+    found.with_context(|| format!("{one}: {}", node.log()))
 }
 
 #[tokio::test]
-async fn a_node_says_why_others_are_not_reached() -> Result<()> {
+async fn node_logs_why_a_peer_is_unreachable() -> Result<()> {
     let other = start(&config("other", &[], ""))?;
-    let guarded = start(&config("own", &[], "authorization { user: a, password: b }"))?;
+    let authenticated = start(&config("own", &[], "authorization { user: a, password: b }"))?;
     let closed = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
     let table = [
         (closed.to_string(), "connection refused"),
-        (routes_of(&other)?, "belongs to cluster \"other\""),
+        (route_address(&other)?, "belongs to cluster \"other\""),
         (other.nats_address()?.to_string(), "is a NATS client port"),
         (
             other.address("monitoring")?.to_string(),
             "immediately: not a cluster port",
         ),
-        (routes_of(&guarded)?, "credentials are wrong or missing"),
+        (route_address(&authenticated)?, "credentials are wrong or missing"),
         ("nowhere.invalid:6222".to_owned(), "cannot resolve host name"),
     ];
     let routes: Vec<&str> = table.iter().map(|(address, _)| address.as_str()).collect();
     let node = start(&config("own", &routes, ""))?;
     for (address, why) in &table {
-        line_with(&node, address, why).await?;
+        await_log_line(&node, address, why).await?;
     }
-    line_with(&guarded, "127.0.0.1", "wrong or missing credentials").await
+    await_log_line(&authenticated, "127.0.0.1", "wrong or missing credentials").await
 }
 
 #[tokio::test]
-async fn nodes_show_each_other_a_password() -> Result<()> {
+async fn cluster_forms_with_password_authentication() -> Result<()> {
     let mut cluster = Cluster::spawn(3, "authorization { user: a, password: b, timeout: 2 }", "")?;
     let test = async |cluster: &mut Cluster| {
         cluster.await_ready().await?;
         cluster.create_stream(0, "s", json!({"num_replicas": 3})).await
     };
     let result = test(&mut cluster).await;
-    result.map(drop).map_err(|error| cluster.explain(error))
+    result.map(drop).map_err(|error| cluster.attach_logs(error))
 }
 
 /// Changes the cluster name in a stopped node's configuration.
 fn rename(node: &Server, before: &str, after: &str) -> Result<()> {
-    let file = node.folder().join("server.conf");
+    let file = node.dir().join("server.conf");
     let config = std::fs::read_to_string(&file)?;
     let names = [before, after].map(|name| format!("cluster {{ name: {name},"));
     ensure!(config.contains(&names[0]), "{config}");
     Ok(std::fs::write(file, config.replace(&names[0], &names[1]))?)
 }
 
-async fn messages(node: &Server, stream: &str) -> Result<Value> {
+async fn message_count(node: &Server, stream: &str) -> Result<Value> {
     let info = Api::open(node)
         .await?
         .call(&format!("STREAM.INFO.{stream}"), &Value::Null)
@@ -93,24 +93,24 @@ async fn messages(node: &Server, stream: &str) -> Result<Value> {
 }
 
 #[tokio::test]
-async fn a_cluster_with_a_new_name_goes_on_with_its_streams() -> Result<()> {
+async fn renamed_cluster_keeps_its_streams() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let config = json!({"subjects": ["s"], "num_replicas": 3});
         cluster.create_stream(0, "s", config).await?;
         Api::open(cluster.node(0)).await?.stored("s", "kept").await?;
         // Rename the cluster one node at a time, as in a rolling restart.
         for number in 0..3 {
-            cluster.end(number, Signal::TERM)?;
+            cluster.stop(number, Signal::TERM)?;
             rename(cluster.node(number), "test", "proper")?;
             cluster.start_again(number)?;
         }
         cluster.await_ready().await?;
         for number in 0..3 {
-            let there = until("the stream is there", async || {
-                let found = messages(cluster.node(number), "s").await;
+            let wait = until("the stream is there", async || {
+                let found = message_count(cluster.node(number), "s").await;
                 Ok(found.ok().filter(|found| *found == 1))
             });
-            there.await?;
+            wait.await?;
         }
         // The new name is persisted, so the next restart logs no rename.
         cluster.restart(1).await?;
@@ -122,40 +122,40 @@ async fn a_cluster_with_a_new_name_goes_on_with_its_streams() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_folder_of_another_cluster_is_not_mixed_in() -> Result<()> {
+async fn data_dir_of_another_cluster_is_rejected() -> Result<()> {
     Cluster::run(2, async |cluster| {
         let port = cluster.peer_address(0).to_string();
-        let mut stranger = Launch::jetstream(&binaries::broker()?, &config("mine", &[], ""))?.start()?;
-        let mut api = Api::open(&stranger).await?;
+        let mut foreign_node = Launch::jetstream(&binaries::broker()?, &config("mine", &[], ""))?.start()?;
+        let mut api = Api::open(&foreign_node).await?;
         until("it has begun", async || {
             Ok(api.stream("m", json!({"subjects": ["m"]})).await.ok())
         })
         .await?;
-        stranger.signal(Signal::TERM)?;
-        stranger.await_exit()?;
-        let file = stranger.folder().join("server.conf");
+        foreign_node.signal(Signal::TERM)?;
+        foreign_node.await_exit()?;
+        let file = foreign_node.dir().join("server.conf");
         std::fs::write(&file, config("test", &[&port], ""))?;
-        stranger.start_again()?;
-        let status = stranger.await_exit()?;
-        let log = stranger.log();
+        foreign_node.start_again()?;
+        let status = foreign_node.await_exit()?;
+        let log = foreign_node.log();
         ensure!(
             !status.success() && log.contains("does not belong to cluster \"test\""),
             "{log}"
         );
         // With its original cluster name, the node starts and still has its stream.
         std::fs::write(&file, config("mine", &[], ""))?;
-        stranger.start_again()?;
-        stranger.await_ready()?;
-        let there = until("the stream is there", async || {
-            Ok(messages(&stranger, "m").await.ok())
+        foreign_node.start_again()?;
+        foreign_node.await_ready()?;
+        let wait = until("the stream is there", async || {
+            Ok(message_count(&foreign_node, "m").await.ok())
         });
-        there.await.map(drop)
+        wait.await.map(drop)
     })
     .await
 }
 
 #[tokio::test]
-async fn equal_names_are_told_apart() -> Result<()> {
+async fn nodes_with_duplicate_names_get_distinct_ids() -> Result<()> {
     let twin = format!("server_name: twin\n{CONFIG}");
     let mut cluster = Cluster::spawn_each("", &[twin.as_str(), &twin, CONFIG])?;
     let test = async |cluster: &mut Cluster| {
@@ -177,5 +177,5 @@ async fn equal_names_are_told_apart() -> Result<()> {
         Ok(())
     };
     let result: Result<()> = test(&mut cluster).await;
-    result.map_err(|error| cluster.explain(error))
+    result.map_err(|error| cluster.attach_logs(error))
 }

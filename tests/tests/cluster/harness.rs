@@ -8,11 +8,11 @@ use serde_json::json;
 /// Publishes to the stream `s` through a node, and returns the sequence.
 async fn store(cluster: &Cluster, number: usize) -> Result<u64> {
     let mut api = Api::open(cluster.node(number)).await?;
-    let answer = api.request("s.a", &[], b"x").await?;
-    let answer: serde_json::Value = serde_json::from_slice(&answer.payload)?;
-    answer["seq"]
+    let reply = api.request("s.a", &[], b"x").await?;
+    let reply: serde_json::Value = serde_json::from_slice(&reply.payload)?;
+    reply["seq"]
         .as_u64()
-        .ok_or_else(|| anyhow::anyhow!("n{number} answered {answer}"))
+        .ok_or_else(|| anyhow::anyhow!("n{number} answered {reply}"))
 }
 
 #[tokio::test]

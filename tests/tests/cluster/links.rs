@@ -17,7 +17,7 @@ async fn a_large_message_crosses_each_slow_link_once() -> Result<()> {
     const BYTES: u64 = 7 * RATE;
     Cluster::run_on_links(async |cluster, links| {
         cluster.create_stream(0, "s", bulk::config(3, -1)).await?;
-        let [_, follower, _] = cluster.await_settled("s").await?;
+        let [_, follower, _] = cluster.await_preferred_leader("s").await?;
         let mut api = Api::open(cluster.node(follower)).await?;
         bulk::store(&mut api, "s", 1, 1).await?;
         links.iter().for_each(|link| link.limit(RATE));
@@ -51,7 +51,8 @@ async fn a_stream_of_large_messages_moves_over_slow_links() -> Result<()> {
         let last = bulk::store(&mut api, "s", 2, 3 * RATE as usize).await?;
         links.iter().for_each(|link| link.limit(RATE));
         let update = stream_config("s", bulk::config(3, -1)).to_string();
-        api.ask("$JS.API.STREAM.UPDATE.s", &[], update.as_bytes()).await?;
+        api.send_request("$JS.API.STREAM.UPDATE.s", &[], update.as_bytes())
+            .await?;
         for node in cluster.await_replicas("s").await? {
             last.await_at(cluster.node(node).nats_address()?).await?;
         }
@@ -67,7 +68,7 @@ async fn a_stream_of_large_messages_moves_over_slow_links() -> Result<()> {
 async fn a_group_that_cannot_commit_is_reported_and_recovers() -> Result<()> {
     Cluster::run_on_links(async |cluster, links| {
         cluster.create_stream(0, "s", bulk::config(3, -1)).await?;
-        let leader = cluster.node(cluster.await_settled("s").await?[0]);
+        let leader = cluster.node(cluster.await_preferred_leader("s").await?[0]);
         let is_stalled = || -> Result<bool> {
             let is_set =
                 |line: &str| line.starts_with("mainstem_raft_commit_stalled{") && line.ends_with(" 1");
@@ -77,7 +78,7 @@ async fn a_group_that_cannot_commit_is_reported_and_recovers() -> Result<()> {
         // Heartbeats get through, so the group keeps its leader, but the entry would take a minute.
         links.iter().for_each(|link| link.limit(RATE / 4));
         let mut api = Api::open(leader).await?;
-        api.ask("s.a", &[], &Random::new(1).bytes(15 * RATE as usize))
+        api.send_request("s.a", &[], &Random::new(1).bytes(15 * RATE as usize))
             .await?;
         leader.await_log("Raft group cannot commit")?;
         until("the metric and the health check report it", async || {

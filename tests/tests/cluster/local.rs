@@ -11,7 +11,7 @@ use async_nats::jetstream::stream::Config;
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::free_base;
 use mainstem_tests::operator::until;
-use mainstem_tests::package_folder;
+use mainstem_tests::package_dir;
 use mainstem_tests::server::Signal;
 use rustix::process::{Pid, kill_process};
 use serde_json::Value;
@@ -22,48 +22,47 @@ struct Script {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
     url: String,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Script {
     fn start() -> Result<Self> {
-        let distances: Vec<u16> = [0, 100, 200, 300, 400, 500, 600, 700, 800, 2000, 4000]
+        let port_offsets: Vec<u16> = [0, 100, 200, 300, 400, 500, 600, 700, 800, 2000, 4000]
             .iter()
             .flat_map(|kind| [*kind, kind + 1, kind + 2])
             .collect();
-        let port = free_base(&distances)?;
-        let folder = tempfile::tempdir()?;
+        let port = free_base(&port_offsets)?;
+        let dir = tempfile::tempdir()?;
         let mut child = Command::new(script())
             .arg(binary()?)
-            .arg(folder.path())
+            .arg(dir.path())
             .env("PORT", port.to_string())
             .stdout(Stdio::piped())
             .spawn()?;
-        let said = child.stdout.take().context("what it says")?;
+        let stdout = child.stdout.take().context("what it says")?;
         Ok(Self {
             child,
-            lines: BufReader::new(said).lines(),
+            lines: BufReader::new(stdout).lines(),
             url: format!("nats://127.0.0.1:{port}"),
-            folder,
+            dir,
         })
     }
 
     /// Reads the script's output until it contains `text`.
-    fn says(&mut self, what: &str) -> Result<()> {
+    fn await_output(&mut self, text: &str) -> Result<()> {
         let mut all = String::new();
         for line in &mut self.lines {
             all.push_str(&line?);
             all.push('\n');
-            if all.contains(what) {
+            if all.contains(text) {
                 return Ok(());
             }
         }
-        bail!("it did not say {what:?}: {all}{}", self.logs())
+        bail!("it did not say {text:?}: {all}{}", self.logs())
     }
 
     fn logs(&self) -> String {
-        let log =
-            |node| std::fs::read_to_string(self.folder.path().join(node).join("log")).unwrap_or_default();
+        let log = |node| std::fs::read_to_string(self.dir.path().join(node).join("log")).unwrap_or_default();
         ["n1", "n2", "n3"].map(log).concat()
     }
 
@@ -90,14 +89,14 @@ impl Script {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
-    async fn await_three(&self) -> Result<()> {
+    async fn await_three_voters(&self) -> Result<()> {
         until("three nodes are online and vote", async || {
             let status = self.status()?;
             let nodes = status["nodes"].as_array().context("nodes")?;
-            let well = nodes
+            let healthy = nodes
                 .iter()
                 .filter(|node| node["online"] == true && node["voter"] == true);
-            Ok((well.count() == 3).then_some(()))
+            Ok((healthy.count() == 3).then_some(()))
         })
         .await
         .map_err(|error| error.context(self.logs()))
@@ -113,7 +112,7 @@ impl Drop for Script {
 }
 
 fn script() -> PathBuf {
-    package_folder().join("../deploy/local/cluster.sh")
+    package_dir().join("../deploy/local/cluster.sh")
 }
 
 /// Resolves symbolic links, because the binary acts as `nats-server` when invoked under that name.
@@ -122,9 +121,9 @@ fn binary() -> Result<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_and_operators_use_it_and_it_restarts_node_by_node() -> Result<()> {
+async fn script_serves_clients_and_operators_across_a_rolling_restart() -> Result<()> {
     let mut script = Script::start()?;
-    script.await_three().await?;
+    script.await_three_voters().await?;
     let context = jetstream::new(async_nats::connect(&script.url).await?);
     let config = || Config {
         name: "s".to_owned(),
@@ -139,8 +138,8 @@ async fn clients_and_operators_use_it_and_it_restarts_node_by_node() -> Result<(
     drop(context);
 
     script.signal(Signal::HUP)?;
-    script.says("All nodes were restarted.")?;
-    script.await_three().await?;
+    script.await_output("All nodes were restarted.")?;
+    script.await_three_voters().await?;
     let context = jetstream::new(async_nats::connect(&script.url).await?);
     let message = context.get_stream("s").await?.get_raw_message(1).await?;
     ensure!(message.payload == "kept", "{message:?}");

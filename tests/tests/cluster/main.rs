@@ -2,14 +2,15 @@
 //! tests.
 
 mod addresses;
+mod client_only;
+mod consistency;
 mod core;
 mod damage;
 mod formation;
-mod guest;
 mod harness;
-mod journey;
 mod links;
 mod local;
+mod message_trace;
 mod moves;
 mod nodes;
 mod operations;
@@ -19,5 +20,4 @@ mod replication;
 mod restart;
 mod scale;
 mod shared;
-mod young;
 mod zones;

@@ -18,17 +18,17 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-const ASK: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 async fn connect(urls: &[String]) -> Result<Client> {
     let options = ConnectOptions::new()
-        .request_timeout(Some(ASK))
+        .request_timeout(Some(REQUEST_TIMEOUT))
         .retain_servers_order()
-        .reconnect_delay_callback(|_| PAUSE);
+        .reconnect_delay_callback(|_| RETRY_DELAY);
     Ok(options.connect(urls).await?)
 }
 
@@ -43,19 +43,19 @@ async fn contexts(cluster: &Cluster) -> Result<Vec<Context>> {
 }
 
 /// Retries `attempt` until it succeeds, as a client does during an election.
-async fn again<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+async fn retry<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let mut last = None;
-    let trying = async {
+    let attempts = async {
         loop {
-            match ask().await {
-                Ok(answer) => return answer,
+            match attempt().await {
+                Ok(value) => return value,
                 Err(error) => last = Some(error),
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     };
-    match timeout(PATIENCE, trying).await {
-        Ok(answer) => Ok(answer),
+    match timeout(TIMEOUT, attempts).await {
+        Ok(value) => Ok(value),
         Err(_) => bail!("waited in vain for {what}: {last:?}"),
     }
 }
@@ -74,8 +74,8 @@ async fn info(context: &Context, name: &str) -> Result<Info> {
 }
 
 /// Sets a stream's replica count without waiting for the move to finish.
-async fn replicate(context: &Context, name: &str, replicas: usize) -> Result<()> {
-    again("the update", async || {
+async fn set_replicas(context: &Context, name: &str, replicas: usize) -> Result<()> {
+    retry("the update", async || {
         let mut config = info(context, name).await?.config;
         config.num_replicas = replicas;
         Ok(context.update_stream(config).await?)
@@ -84,8 +84,8 @@ async fn replicate(context: &Context, name: &str, replicas: usize) -> Result<()>
     .map(drop)
 }
 
-async fn moved(context: &Context, name: &str, replicas: usize) -> Result<()> {
-    again("the stream to have moved", async || {
+async fn await_moved(context: &Context, name: &str, replicas: usize) -> Result<()> {
+    retry("the stream to have moved", async || {
         let cluster = info(context, name).await?.cluster.context("no cluster")?;
         ensure!(
             cluster.leader.is_some() && cluster.replicas.len() + 1 == replicas,
@@ -111,7 +111,7 @@ struct Published {
     /// Sequence and payload of each message, in acknowledgement order.
     acknowledged: Vec<(u64, String)>,
     /// Longest interval between acknowledgements.
-    longest: Duration,
+    longest_gap: Duration,
 }
 
 impl Load {
@@ -134,7 +134,7 @@ impl Load {
         };
         let writers = contexts.iter().take(2).enumerate().map(writer).collect();
         let context = jetstream::new(connect(urls).await?);
-        let consumer = again("the consumer", async || {
+        let consumer = retry("the consumer", async || {
             let config = pull::Config {
                 durable_name: Some("worker".into()),
                 ack_wait: Duration::from_secs(5),
@@ -158,10 +158,10 @@ impl Load {
     }
 
     /// Waits until every publisher has received 50 more acknowledgements.
-    async fn go_on(&self) -> Result<()> {
+    async fn await_progress(&self) -> Result<()> {
         let counts = || self.counts.iter().map(|count| count.load(Ordering::Relaxed));
         let before: Vec<u64> = counts().collect();
-        again("all publishers", async || {
+        retry("all publishers", async || {
             let more = counts().zip(&before).all(|(now, before)| now >= before + 50);
             ensure!(more, "{before:?}, {:?}", counts().collect::<Vec<_>>());
             Ok(())
@@ -176,10 +176,10 @@ impl Load {
         for publisher in self.publishers {
             let Published {
                 acknowledged,
-                longest,
+                longest_gap,
             } = publisher.await??;
             println!(
-                "{} acknowledged, longest time without one {longest:?}",
+                "{} acknowledged, longest time without one {longest_gap:?}",
                 acknowledged.len()
             );
             ensure!(!acknowledged.is_empty(), "nothing was acknowledged");
@@ -217,13 +217,13 @@ fn print_moves(cluster: &Cluster) {
 
 /// Checks that every acknowledged message is stored and that no publisher's payload is duplicated.
 async fn check_stored(context: &Context, name: &str, expected: &BTreeMap<u64, String>) -> Result<()> {
-    let stream = again("the stream", async || Ok(context.get_stream(name).await?)).await?;
+    let stream = retry("the stream", async || Ok(context.get_stream(name).await?)).await?;
     let config = pull::OrderedConfig::default();
     let mut messages = stream.create_consumer(config).await?.messages().await?;
     let last = info(context, name).await?.state.last_sequence;
-    let (mut seen, mut left) = (BTreeSet::new(), expected.clone());
+    let (mut seen, mut missing) = (BTreeSet::new(), expected.clone());
     loop {
-        let message = timeout(PATIENCE, messages.next()).await?.context("the end")??;
+        let message = timeout(TIMEOUT, messages.next()).await?.context("the end")??;
         let Ok(details) = message.info() else {
             bail!("no details")
         };
@@ -231,7 +231,7 @@ async fn check_stored(context: &Context, name: &str, expected: &BTreeMap<u64, St
             details.stream_sequence,
             String::from_utf8_lossy(&message.payload).into_owned(),
         );
-        if let Some(expected) = left.remove(&seq) {
+        if let Some(expected) = missing.remove(&seq) {
             ensure!(payload == expected, "{seq}: {payload} instead of {expected}");
         }
         ensure!(
@@ -242,7 +242,7 @@ async fn check_stored(context: &Context, name: &str, expected: &BTreeMap<u64, St
             break;
         }
     }
-    ensure!(left.is_empty(), "acknowledged, and not there: {left:?}");
+    ensure!(missing.is_empty(), "acknowledged, and not there: {missing:?}");
     Ok(())
 }
 
@@ -260,15 +260,15 @@ async fn publish(
         }
         let payload = format!("{publisher} {number}");
         let sent = context.publish(subject.clone(), payload.clone().into()).await?;
-        match timeout(ASK, sent).await {
+        match timeout(REQUEST_TIMEOUT, sent).await {
             Ok(Ok(ack)) => {
-                published.longest = published.longest.max(last.elapsed());
+                published.longest_gap = published.longest_gap.max(last.elapsed());
                 last = Instant::now();
                 published.acknowledged.push((ack.sequence, payload));
                 count.fetch_add(1, Ordering::Relaxed);
             }
             // The publish was refused, or its outcome is unknown.
-            Ok(Err(_)) => sleep(PAUSE).await,
+            Ok(Err(_)) => sleep(RETRY_DELAY).await,
             Err(_) => {}
         }
     }
@@ -291,7 +291,7 @@ async fn compare_and_set(
                 Ok(message) => message.sequence,
                 Err(error) if error.to_string().contains("no message found") => 0,
                 Err(_) => {
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
             },
@@ -303,7 +303,7 @@ async fn compare_and_set(
         let sent = context
             .publish_with_headers(subject.clone(), headers, "set".into())
             .await?;
-        if let Ok(Ok(ack)) = timeout(ASK, sent).await {
+        if let Ok(Ok(ack)) = timeout(REQUEST_TIMEOUT, sent).await {
             ensure!(ack.sequence > last, "{} after {last}", ack.sequence);
             ensure!(set.insert(ack.sequence), "{} was given twice", ack.sequence);
         }
@@ -315,9 +315,14 @@ async fn compare_and_set(
 async fn consume(consumer: PullConsumer, stop: Arc<AtomicBool>) -> Result<BTreeSet<u64>> {
     let mut confirmed = BTreeSet::new();
     while !stop.load(Ordering::Relaxed) {
-        let batch = consumer.fetch().max_messages(20).expires(ASK).messages().await;
+        let batch = consumer
+            .fetch()
+            .max_messages(20)
+            .expires(REQUEST_TIMEOUT)
+            .messages()
+            .await;
         let Ok(mut batch) = batch else { continue };
-        while let Ok(Some(Ok(message))) = timeout(ASK, batch.next()).await {
+        while let Ok(Some(Ok(message))) = timeout(REQUEST_TIMEOUT, batch.next()).await {
             let Ok(details) = message.info() else {
                 bail!("no details")
             };
@@ -355,19 +360,19 @@ async fn fill(context: &Context, subject: &str, count: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_moves_while_it_is_used() -> Result<()> {
+async fn stream_moves_under_load() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let contexts = contexts(cluster).await?;
         let create = async || Ok(contexts[0].get_or_create_stream(stream("S", 1)).await?);
-        again("the stream", create).await?;
+        retry("the stream", create).await?;
         fill(&contexts[1], "S.before", 5000).await?;
         let load = Load::start(&contexts, "S", &cluster.urls()?).await?;
         for replicas in [3, 1] {
-            load.go_on().await?;
-            replicate(&contexts[2], "S", replicas).await?;
-            moved(&contexts[2], "S", replicas).await?;
+            load.await_progress().await?;
+            set_replicas(&contexts[2], "S", replicas).await?;
+            await_moved(&contexts[2], "S", replicas).await?;
         }
-        load.go_on().await?;
+        load.await_progress().await?;
         print_moves(cluster);
         load.check(&contexts[0], "S").await
     })
@@ -375,8 +380,8 @@ async fn a_stream_moves_while_it_is_used() -> Result<()> {
 }
 
 /// Waits for a node to log that it is moving the stream, and returns its index.
-async fn mover(cluster: &Cluster) -> Result<usize> {
-    again("a move", async || {
+async fn await_move_driver(cluster: &Cluster) -> Result<usize> {
+    retry("a move", async || {
         let moves = |number: &usize| cluster.node(*number).log().contains("moving stream");
         (0..cluster.len()).find(moves).context("no node moves it")
     })
@@ -384,32 +389,32 @@ async fn mover(cluster: &Cluster) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_survives_the_node_that_drives_it() -> Result<()> {
+async fn move_survives_a_crash_of_the_driving_node() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let contexts = contexts(cluster).await?;
         let create = async || Ok(contexts[0].get_or_create_stream(stream("S", 3)).await?);
-        again("the stream", create).await?;
+        retry("the stream", create).await?;
         fill(&contexts[1], "S.before", 20_000).await?;
         let load = Load::start(&contexts, "S", &cluster.urls()?).await?;
-        load.go_on().await?;
-        replicate(&contexts[2], "S", 1).await?;
-        let killed = mover(cluster).await?;
+        load.await_progress().await?;
+        set_replicas(&contexts[2], "S", 1).await?;
+        let killed = await_move_driver(cluster).await?;
         cluster.kill(killed)?;
         cluster.start_again(killed)?;
         cluster.await_ready().await?;
-        let through = jetstream::new(connect(&cluster.urls()?).await?);
-        moved(&through, "S", 1).await?;
-        load.go_on().await?;
-        let left_off = cluster.logs().matches("moving stream").count() > 1;
-        println!("killed in the middle: {left_off}");
+        let context = jetstream::new(connect(&cluster.urls()?).await?);
+        await_moved(&context, "S", 1).await?;
+        load.await_progress().await?;
+        let was_resumed = cluster.logs().matches("moving stream").count() > 1;
+        println!("killed in the middle: {was_resumed}");
         print_moves(cluster);
-        load.check(&through, "S").await
+        load.check(&context, "S").await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tags_say_where_a_stream_is() -> Result<()> {
+async fn placement_tags_select_the_nodes_of_a_stream() -> Result<()> {
     let tags = ["\"az:1\", ssd", "\"az:2\", ssd", "\"az:3\""];
     let configs = tags.map(|tags| format!("server_tags: [{tags}]"));
     let mut cluster = Cluster::spawn_each("", &configs)?;
@@ -418,13 +423,16 @@ async fn tags_say_where_a_stream_is() -> Result<()> {
         let mut api = Api::open(cluster.node(0)).await?;
         let config = json!({"subjects": ["s"], "placement": {"tags": ["az:2"]}});
         // Retry until the tagged node has registered.
-        let made = again("the node to be known", async || {
+        let created = retry("the node to be known", async || {
             cluster.create_stream(1, "S", config.clone()).await
         })
         .await?;
-        ensure!(made["config"]["placement"]["tags"] == json!(["az:2"]), "{made}");
-        let led_by = async |api: &mut Api, name: &str, number: usize| {
-            let deadline = Instant::now() + PATIENCE;
+        ensure!(
+            created["config"]["placement"]["tags"] == json!(["az:2"]),
+            "{created}"
+        );
+        let await_leader = async |api: &mut Api, name: &str, number: usize| {
+            let deadline = Instant::now() + TIMEOUT;
             loop {
                 let info = api.call("STREAM.INFO.S", &json!({})).await?;
                 let replicas = info["cluster"]["replicas"].as_array().map_or(0, Vec::len) + 1;
@@ -432,32 +440,32 @@ async fn tags_say_where_a_stream_is() -> Result<()> {
                     return Ok(());
                 }
                 ensure!(Instant::now() < deadline, "not at {name}: {info}");
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         };
-        led_by(&mut api, "n1", 1).await?;
+        await_leader(&mut api, "n1", 1).await?;
         let nowhere = json!({"name": "T", "subjects": ["t"], "placement": {"tags": ["az:9"]}});
-        api.refused(10005, "STREAM.CREATE.T", &nowhere).await?;
+        api.call_refused(10005, "STREAM.CREATE.T", &nowhere).await?;
         // Changing the placement moves the stream.
         api.stored("s", "one").await?;
         let elsewhere = json!({"name": "S", "subjects": ["s"], "placement": {"tags": ["az:3"]}});
-        api.done("STREAM.UPDATE.S", &elsewhere).await?;
-        led_by(&mut api, "n2", 1).await?;
+        api.call_ok("STREAM.UPDATE.S", &elsewhere).await?;
+        await_leader(&mut api, "n2", 1).await?;
         let state = api.state("S").await?;
         ensure!(state["messages"] == json!(1), "{state}");
         let too_many =
             json!({"name": "S", "subjects": ["s"], "num_replicas": 3, "placement": {"tags": ["ssd"]}});
-        api.refused(10005, "STREAM.UPDATE.S", &too_many).await?;
+        api.call_refused(10005, "STREAM.UPDATE.S", &too_many).await?;
         Ok(())
     };
     let result: Result<()> = test.await;
-    result.map_err(|error| cluster.explain(error))
+    result.map_err(|error| cluster.attach_logs(error))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_grows_to_three() -> Result<()> {
-    let alone = Cluster::alone()?;
-    let context = jetstream::new(connect(&[format!("nats://{}", alone.nats_address()?)]).await?);
+    let standalone = Cluster::start_standalone()?;
+    let context = jetstream::new(connect(&[format!("nats://{}", standalone.nats_address()?)]).await?);
     context.create_stream(stream("S", 1)).await?;
     for number in 0..100 {
         context.publish("S.a", number.to_string().into()).await?.await?;
@@ -479,15 +487,15 @@ async fn one_node_grows_to_three() -> Result<()> {
     };
     let consumer = context.get_stream("S").await?.create_consumer(durable).await?;
     let mut batch = consumer.fetch().max_messages(40).messages().await?;
-    let mut half = 0;
+    let mut fetched = 0;
     while let Some(Ok(message)) = batch.next().await {
-        half += 1;
-        if half % 2 == 0 && message.double_ack().await.is_err() {
+        fetched += 1;
+        if fetched % 2 == 0 && message.double_ack().await.is_err() {
             bail!("not confirmed");
         }
     }
-    ensure!(half == 40, "{half} messages");
-    let mut cluster = Cluster::grow(vec![alone], 3)?;
+    ensure!(fetched == 40, "{fetched} messages");
+    let mut cluster = Cluster::grow(vec![standalone], 3)?;
     let test = async |cluster: &mut Cluster| {
         cluster.await_ready().await?;
         for context in contexts(cluster).await? {
@@ -495,8 +503,8 @@ async fn one_node_grows_to_three() -> Result<()> {
         }
         let contexts = contexts(cluster).await?;
         for name in ["S", "KV_settings"] {
-            replicate(&contexts[1], name, 3).await?;
-            moved(&contexts[1], name, 3).await?;
+            set_replicas(&contexts[1], name, 3).await?;
+            await_moved(&contexts[1], name, 3).await?;
         }
         cluster.kill(0)?;
         for context in &contexts[1..] {
@@ -505,12 +513,12 @@ async fn one_node_grows_to_three() -> Result<()> {
         Ok(())
     };
     let result: Result<()> = test(&mut cluster).await;
-    result.map_err(|error| cluster.explain(error))
+    result.map_err(|error| cluster.attach_logs(error))
 }
 
 /// Checks that the stream, consumer and bucket of the formerly standalone node are intact.
 async fn check_grown(context: &Context) -> Result<()> {
-    again("what there was", async || {
+    retry("what there was", async || {
         let info = info(context, "S").await?;
         ensure!(
             info.state.messages == 100 && info.state.last_sequence == 100,
@@ -539,15 +547,15 @@ async fn check_grown(context: &Context) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_were_alone_do_not_become_one_cluster() -> Result<()> {
-    let (one, other) = (Cluster::alone()?, Cluster::alone()?);
+async fn two_standalone_nodes_with_data_cannot_merge() -> Result<()> {
+    let (one, other) = (Cluster::start_standalone()?, Cluster::start_standalone()?);
     match Cluster::grow(vec![one, other], 3) {
         Ok(_) => bail!("both have begun"),
         Err(error) => {
-            let said = format!("{error:#}");
+            let message = format!("{error:#}");
             ensure!(
-                said.contains("only one node may bring existing data into a cluster"),
-                "{said}"
+                message.contains("only one node may bring existing data into a cluster"),
+                "{message}"
             );
         }
     }

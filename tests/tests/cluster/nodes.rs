@@ -6,7 +6,8 @@ use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::{
-    Publisher, Waiting, check, context, ordered, publish, refused, run, status, until, until_spread,
+    Publisher, RunningCommand, check, context, publish, refused, run, run_command, status, until,
+    until_spread,
 };
 use serde_json::{Value, json};
 
@@ -17,7 +18,7 @@ async fn a_node_is_drained_under_load() -> Result<()> {
             Publisher::start(cluster, 0, "a").await?,
             Publisher::start(cluster, 3, "b").await?,
         ];
-        ordered(cluster, 1, &["drain", "n1"])?;
+        run_command(cluster, 1, &["drain", "n1"])?;
         let mut acknowledged = BTreeMap::new();
         for publisher in publishers {
             acknowledged.extend(publisher.stop().await?);
@@ -42,22 +43,22 @@ async fn a_node_is_drained_under_load() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_three_nodes_none_is_drained_before_there_is_a_fourth() -> Result<()> {
+async fn drain_in_a_three_node_cluster_needs_a_fourth_node() -> Result<()> {
     run(3, async |cluster| {
         let acknowledged = publish(cluster, 0, "before", 20).await?;
         refused(cluster, 0, &["drain", "n1"], "add a node first, or remove \"n1\"")?;
         refused(cluster, 0, &["drain", "n1"], "s of account A")?;
         ensure!(
-            node(cluster, "n1")?["state"] == "active",
+            node_status(cluster, "n1")?["state"] == "active",
             "it was changed all the same"
         );
         let new = cluster.add()?;
         until("the new node takes replicas", async || {
-            ordered(cluster, 0, &["drain", "n1"])?;
+            run_command(cluster, 0, &["drain", "n1"])?;
             Ok(Some(()))
         })
         .await?;
-        let drained = node(cluster, "n1")?;
+        let drained = node_status(cluster, "n1")?;
         ensure!(
             drained["state"] == "drained" && drained["replicas"] == 0,
             "{drained}"
@@ -68,11 +69,11 @@ async fn of_three_nodes_none_is_drained_before_there_is_a_fourth() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_shared_streams_is_drained_of_three() -> Result<()> {
+async fn drain_needs_no_fourth_node_without_replicated_streams() -> Result<()> {
     run(3, async |cluster| {
         context(cluster, 0).await?.delete_stream("s").await?;
-        ordered(cluster, 0, &["drain", "n1"])?;
-        ordered(cluster, 0, &["add", "n1"])?;
+        run_command(cluster, 0, &["drain", "n1"])?;
+        run_command(cluster, 0, &["add", "n1"])?;
         // Groups that were unusable during the drain are restored.
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
         let config = json!({"subjects": ["t.>"], "num_replicas": 3});
@@ -82,9 +83,9 @@ async fn a_node_without_shared_streams_is_drained_of_three() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drain_that_can_not_go_on_says_so() -> Result<()> {
+async fn blocked_drain_reports_the_reason() -> Result<()> {
     run(4, async |cluster| {
-        let names = status(cluster, 0)?["leader"].clone();
+        let metadata_leader = status(cluster, 0)?["leader"].clone();
         let mut number = 0;
         // Streams are assigned round-robin to the three-node groups once several exist.
         let (spare, leaving) = until(
@@ -92,17 +93,17 @@ async fn a_drain_that_can_not_go_on_says_so() -> Result<()> {
             async || {
                 number += 1;
                 let config = json!({"subjects": [format!("s{number}.>")], "num_replicas": 3});
-                let made = cluster.create_stream(0, &format!("s{number}"), config).await?;
-                let place = &made["cluster"];
-                let replicas = place["replicas"].as_array().into_iter().flatten();
-                let on: Vec<&Value> = replicas
+                let created = cluster.create_stream(0, &format!("s{number}"), config).await?;
+                let placement = &created["cluster"];
+                let replicas = placement["replicas"].as_array().into_iter().flatten();
+                let hosts: Vec<&Value> = replicas
                     .map(|replica| &replica["name"])
-                    .chain([&place["leader"]])
+                    .chain([&placement["leader"]])
                     .collect();
-                let spare = (0..4).find(|number| !on.contains(&&json!(format!("n{number}"))));
-                let leaving = on.iter().find(|name| ***name != names);
+                let spare = (0..4).find(|number| !hosts.contains(&&json!(format!("n{number}"))));
+                let leaving = hosts.iter().find(|name| ***name != metadata_leader);
                 let leaving = leaving.and_then(|name| name.as_str()).context("a node")?;
-                let spare = spare.filter(|spare| names != format!("n{spare}"));
+                let spare = spare.filter(|spare| metadata_leader != format!("n{spare}"));
                 Ok(spare.map(|spare| (spare, leaving.to_owned())))
             },
         )
@@ -111,11 +112,11 @@ async fn a_drain_that_can_not_go_on_says_so() -> Result<()> {
         let at = (0..4).find(is_other).context("a third")?;
         // The paused node must take over the drained node's replicas, and is not yet detected as offline.
         cluster.pause(spare)?;
-        ordered(cluster, at, &["drain", &leaving, "--no-wait"])?;
-        let mut waiting = Waiting::start(cluster, at, &["drain", &leaving])?;
-        waiting.says("no other node can host the replicas of")?;
+        run_command(cluster, at, &["drain", &leaving, "--no-wait"])?;
+        let mut waiting = RunningCommand::start(cluster, at, &["drain", &leaving])?;
+        waiting.await_output("no other node can host the replicas of")?;
         cluster.resume(spare)?;
-        waiting.done()?;
+        waiting.finish()?;
         let drained = status(cluster, at)?["nodes"].clone();
         let mut drained = drained.as_array().into_iter().flatten();
         ensure!(drained.any(|node| node["name"] == *leaving && node["state"] == "drained"));
@@ -125,7 +126,7 @@ async fn a_drain_that_can_not_go_on_says_so() -> Result<()> {
 }
 
 /// Returns a node's entry in `mainstem cluster status`.
-fn node(cluster: &Cluster, name: &str) -> Result<Value> {
+fn node_status(cluster: &Cluster, name: &str) -> Result<Value> {
     let status = status(cluster, 0)?;
     let nodes = status["nodes"].as_array().context("nodes")?;
     let found = nodes.iter().find(|node| node["name"] == name);
@@ -144,7 +145,7 @@ async fn a_dead_node_is_replaced() -> Result<()> {
             Ok(Some(()))
         })
         .await?;
-        ordered(cluster, 0, &["remove", "n2", "--force"])?;
+        run_command(cluster, 0, &["remove", "n2", "--force"])?;
         acknowledged.extend(publish(cluster, 1, "without", 50).await?);
         let new = cluster.add()?;
         until_spread(cluster, 0, &["n0", "n1", "n3"]).await?;
@@ -167,7 +168,7 @@ async fn a_dead_node_is_replaced() -> Result<()> {
 }
 
 /// Creates the single-replica streams x, y and z, and returns their names keyed by hosting node.
-async fn one_on_each(cluster: &Cluster) -> Result<BTreeMap<String, &'static str>> {
+async fn create_stream_per_node(cluster: &Cluster) -> Result<BTreeMap<String, &'static str>> {
     // Groups are created one at a time and streams go only to existing ones, so wait for all three.
     until("each node has a group of its own", async || {
         let status = status(cluster, 0)?;
@@ -179,21 +180,21 @@ async fn one_on_each(cluster: &Cluster) -> Result<BTreeMap<String, &'static str>
         Ok((groups.iter().filter(is_own).count() == 3).then_some(()))
     })
     .await?;
-    let mut on = BTreeMap::new();
+    let mut hosts = BTreeMap::new();
     for name in ["x", "y", "z"] {
         let config = json!({"subjects": [format!("{name}.>")], "num_replicas": 1});
         let created = cluster.create_stream(0, name, config).await?;
         let leader = created["cluster"]["leader"].as_str().context("a leader")?;
-        on.insert(leader.to_owned(), name);
+        hosts.insert(leader.to_owned(), name);
     }
-    Ok(on)
+    Ok(hosts)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_that_nobody_leads_is_listed_and_deleted() -> Result<()> {
+async fn leaderless_stream_is_listed_and_can_be_deleted() -> Result<()> {
     run(3, async |cluster| {
-        let on = one_on_each(cluster).await?;
-        let name = on.get("n2").context("no stream is on n2")?;
+        let hosts = create_stream_per_node(cluster).await?;
+        let name = hosts.get("n2").context("no stream is on n2")?;
         cluster.kill(2)?;
         let context = context(cluster, 0).await?;
         until("it is missed", async || {
@@ -207,8 +208,8 @@ async fn a_stream_that_nobody_leads_is_listed_and_deleted() -> Result<()> {
                 .request(format!("STREAM.DELETE.{name}"), &json!({}))
                 .await?;
             // An earlier attempt may have deleted the stream but timed out.
-            let is_gone = deleted["error"]["err_code"] == 10059;
-            Ok((is_gone || deleted["success"] == true).then_some(()))
+            let is_deleted = deleted["error"]["err_code"] == 10059;
+            Ok((is_deleted || deleted["success"] == true).then_some(()))
         })
         .await?;
         cluster.start_again(2)?;
@@ -222,10 +223,10 @@ async fn a_stream_that_nobody_leads_is_listed_and_deleted() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_node_alone_has_is_not_given_up_in_passing() -> Result<()> {
+async fn removing_the_only_replica_requires_accept_loss() -> Result<()> {
     run(3, async |cluster| {
-        let on = one_on_each(cluster).await?;
-        let name = on.get("n2").context("no stream is on n2")?;
+        let hosts = create_stream_per_node(cluster).await?;
+        let name = hosts.get("n2").context("no stream is on n2")?;
         cluster.kill(2)?;
         until("n2 is missed", async || {
             refused(
@@ -237,12 +238,12 @@ async fn what_one_node_alone_has_is_not_given_up_in_passing() -> Result<()> {
             Ok(Some(()))
         })
         .await?;
-        ordered(cluster, 0, &["remove", "n2", "--force", "--accept-loss"])?;
+        run_command(cluster, 0, &["remove", "n2", "--force", "--accept-loss"])?;
         let context = context(cluster, 0).await?;
         until("the stream is gone", async || {
             let found = context.get_stream(*name).await;
-            let is_gone = found.is_err_and(|error| error.to_string().contains("not found"));
-            Ok(is_gone.then_some(()))
+            let is_deleted = found.is_err_and(|error| error.to_string().contains("not found"));
+            Ok(is_deleted.then_some(()))
         })
         .await
     })
@@ -250,7 +251,7 @@ async fn what_one_node_alone_has_is_not_given_up_in_passing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_leaves_and_its_only_copies_move() -> Result<()> {
+async fn removing_a_live_node_moves_its_single_replica_streams() -> Result<()> {
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 20).await?;
         for name in ["x", "y", "z"] {
@@ -261,7 +262,7 @@ async fn a_node_leaves_and_its_only_copies_move() -> Result<()> {
         for name in ["x", "y", "z"] {
             one.publish(format!("{name}.a"), name.into()).await?.await?;
         }
-        ordered(cluster, 0, &["remove", "n2"])?;
+        run_command(cluster, 0, &["remove", "n2"])?;
         until_spread(cluster, 0, &["n0", "n1"]).await?;
         cluster.kill(2)?;
         for name in ["x", "y", "z"] {
@@ -279,7 +280,7 @@ async fn a_node_leaves_and_its_only_copies_move() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fourth_node_gets_its_share() -> Result<()> {
+async fn rebalance_moves_replicas_to_a_fourth_node() -> Result<()> {
     run(3, async |cluster| {
         let acknowledged = publish(cluster, 0, "before", 20).await?;
         let new = cluster.add()?;
@@ -287,13 +288,13 @@ async fn a_fourth_node_gets_its_share() -> Result<()> {
         until("n3 is part of the cluster", async || {
             let status = status(cluster, 0)?;
             let nodes = status["nodes"].as_array().context("nodes")?;
-            let is_there = nodes
+            let is_active = nodes
                 .iter()
                 .any(|node| node["name"] == "n3" && node["state"] == "active");
-            Ok(is_there.then_some(()))
+            Ok(is_active.then_some(()))
         })
         .await?;
-        ordered(cluster, 0, &["rebalance"])?;
+        run_command(cluster, 0, &["rebalance"])?;
         let status = status(cluster, 0)?;
         let shares: Vec<u64> = ["n0", "n1", "n2", "n3"]
             .iter()
@@ -307,9 +308,9 @@ async fn a_fourth_node_gets_its_share() -> Result<()> {
                 shared.count() as u64
             })
             .collect();
-        let (least, most) = (shares.iter().min(), shares.iter().max());
+        let (min, max) = (shares.iter().min(), shares.iter().max());
         ensure!(
-            most.zip(least).is_some_and(|(most, least)| most - least <= 2),
+            max.zip(min).is_some_and(|(max, min)| max - min <= 2),
             "{shares:?}"
         );
         check(cluster, new, &acknowledged).await
@@ -318,7 +319,7 @@ async fn a_fourth_node_gets_its_share() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_in_memory_outlives_a_rolling_restart() -> Result<()> {
+async fn memory_stream_survives_a_rolling_restart() -> Result<()> {
     run(3, async |cluster| {
         let config = json!({"subjects": ["m.>"], "num_replicas": 3, "storage": "memory"});
         cluster.create_stream(0, "m", config).await?;
@@ -367,16 +368,16 @@ async fn peers_are_removed_as_with_nats_server() -> Result<()> {
         let acknowledged = publish(cluster, 0, "before", 20).await?;
         let mut api = Api::open(cluster.node(0)).await?;
         let peer = json!({"peer": "n1"});
-        api.refused(10075, "STREAM.PEER.REMOVE.s", &peer).await?;
-        api.refused(10040, "STREAM.PEER.REMOVE.s", &json!({"peer": "nx"}))
+        api.call_refused(10075, "STREAM.PEER.REMOVE.s", &peer).await?;
+        api.call_refused(10040, "STREAM.PEER.REMOVE.s", &json!({"peer": "nx"}))
             .await?;
-        api.refused(10059, "STREAM.PEER.REMOVE.nope", &peer).await?;
+        api.call_refused(10059, "STREAM.PEER.REMOVE.nope", &peer).await?;
         let new = cluster.add()?;
         cluster.await_node(new).await?;
         until("another node has the replica", async || {
             let mut api = Api::open(cluster.node(0)).await?;
             let info = api.call("STREAM.INFO.s", &Value::Null).await?;
-            let of_info = |info: &Value| {
+            let excludes_n1 = |info: &Value| {
                 let others = info["cluster"]["replicas"]
                     .as_array()
                     .cloned()
@@ -386,10 +387,10 @@ async fn peers_are_removed_as_with_nats_server() -> Result<()> {
                 all.retain(|name| *name == "n1");
                 all.is_empty()
             };
-            if of_info(&info) {
+            if excludes_n1(&info) {
                 return Ok(Some(()));
             }
-            api.done("STREAM.PEER.REMOVE.s", &peer).await?;
+            api.call_ok("STREAM.PEER.REMOVE.s", &peer).await?;
             Ok(None)
         })
         .await?;

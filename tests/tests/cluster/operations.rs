@@ -19,9 +19,9 @@ pub(super) const CONFIG: &str = "accounts {\n\
     A { jetstream: enabled, users: [{user: a, password: a}] }\n\
 }\nno_auth_user: a\n";
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 async fn start() -> Result<Cluster> {
     let cluster = Cluster::start_with(3, CONFIG).await?;
@@ -35,15 +35,15 @@ async fn start() -> Result<Cluster> {
         .create_stream(0, "s", json!({"subjects": ["s.>"], "num_replicas": 3}))
         .await?;
     for number in 0..3 {
-        until_well(&cluster, number, true).await?;
+        until_health(&cluster, number, true).await?;
     }
     // A new group transfers leadership to its preferred leader once, and is stable afterwards.
-    watch::until(cluster.node(0), "/raftz", is_settled).await?;
+    watch::until(cluster.node(0), "/raftz", has_preferred_leader).await?;
     Ok(cluster)
 }
 
 /// Returns whether the stream's group has its preferred leader, which is chosen round-robin by group number.
-fn is_settled(raftz: &Value) -> bool {
+fn has_preferred_leader(raftz: &Value) -> bool {
     let groups = raftz["$SYS"].as_object().into_iter().flatten();
     let mut used = groups.filter(|(_, group)| group["streams"] == 1);
     used.any(|(name, group)| {
@@ -61,21 +61,21 @@ fn is_settled(raftz: &Value) -> bool {
             .filter_map(|id| id.parse().ok())
             .collect();
         members.sort_unstable();
-        let turn = number.and_then(|number| members.get(number % members.len().max(1)));
+        let preferred = number.and_then(|number| members.get(number % members.len().max(1)));
         let leader = group["leader"].as_str().and_then(|id| id.parse::<u64>().ok());
-        leader.is_some() && leader.as_ref() == turn
+        leader.is_some() && leader.as_ref() == preferred
     })
 }
 
 /// Waits until the node's `/healthz` result matches `is_healthy`.
-async fn until_well(cluster: &Cluster, number: usize, is_well: bool) -> Result<()> {
-    let looking = async {
-        while watch::json(cluster.node(number), "/healthz").is_ok() != is_well {
-            sleep(PAUSE).await;
+async fn until_health(cluster: &Cluster, number: usize, is_healthy: bool) -> Result<()> {
+    let polling = async {
+        while watch::json(cluster.node(number), "/healthz").is_ok() != is_healthy {
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let looked = timeout(PATIENCE, looking).await;
-    looked.with_context(|| format!("n{number} does not become well: {is_well}"))
+    let result = timeout(TIMEOUT, polling).await;
+    result.with_context(|| format!("n{number} does not become well: {is_healthy}"))
 }
 
 async fn operator(cluster: &Cluster, number: usize) -> Result<Client> {
@@ -85,44 +85,44 @@ async fn operator(cluster: &Cluster, number: usize) -> Result<Client> {
 }
 
 /// Sends one request and collects `count` responses.
-async fn answers(client: &Client, subject: &str, body: &str, count: usize) -> Result<Vec<Value>> {
+async fn request_many(client: &Client, subject: &str, body: &str, count: usize) -> Result<Vec<Value>> {
     let inbox = client.new_inbox();
-    let mut coming = client.subscribe(inbox.clone()).await?;
+    let mut subscription = client.subscribe(inbox.clone()).await?;
     client
         .publish_with_reply(subject.to_owned(), inbox, body.to_owned().into())
         .await?;
     let mut all = Vec::new();
     while all.len() < count {
-        let next = timeout(PATIENCE, coming.next()).await;
-        let answer = next
+        let next = timeout(TIMEOUT, subscription.next()).await;
+        let response = next
             .with_context(|| format!("{subject}: {all:?}"))?
             .context("it ended")?;
-        ensure!(answer.status.is_none(), "{subject}: {answer:?}");
-        all.push(serde_json::from_slice(&answer.payload)?);
+        ensure!(response.status.is_none(), "{subject}: {response:?}");
+        all.push(serde_json::from_slice(&response.payload)?);
     }
     Ok(all)
 }
 
-fn names(answers: &[Value]) -> Vec<String> {
-    let name = |answer: &Value| answer["server"]["name"].as_str().unwrap_or_default().to_owned();
-    let mut names: Vec<_> = answers.iter().map(name).collect();
+fn server_names(responses: &[Value]) -> Vec<String> {
+    let name = |response: &Value| response["server"]["name"].as_str().unwrap_or_default().to_owned();
+    let mut names: Vec<_> = responses.iter().map(name).collect();
     names.sort();
     names
 }
 
 /// Waits until node 0 reports a stream leader other than `before`, and returns its name.
 async fn leader(cluster: &Cluster, before: Option<&str>) -> Result<String> {
-    let looking = async {
+    let polling = async {
         loop {
             let mut api = Api::open(cluster.node(0)).await?;
             let info = api.call("STREAM.INFO.s", &Value::Null).await?;
             match info["cluster"]["leader"].as_str() {
                 Some(leader) if Some(leader) != before => return Ok(leader.to_owned()),
-                _ => sleep(PAUSE).await,
+                _ => sleep(POLL_INTERVAL).await,
             }
         }
     };
-    timeout(PATIENCE, looking).await.context("nobody else leads")?
+    timeout(TIMEOUT, polling).await.context("nobody else leads")?
 }
 
 #[tokio::test]
@@ -146,8 +146,11 @@ async fn every_node_shows_the_cluster() -> Result<()> {
         ensure!(healthz["status"] == "ok", "{healthz}");
         // Nodes are promoted to voters one at a time.
         let raftz = watch::until(node, "/raftz", |raftz| raftz["$SYS"]["_meta_"]["size"] == 3).await?;
-        let names = &raftz["$SYS"]["_meta_"];
-        ensure!(names["size"] == 3 && names["quorum_needed"] == 2, "{raftz}");
+        let metadata_group = &raftz["$SYS"]["_meta_"];
+        ensure!(
+            metadata_group["size"] == 3 && metadata_group["quorum_needed"] == 2,
+            "{raftz}"
+        );
         // A follower applies the creation of the stream after it was acknowledged.
         watch::until(node, "/raftz?acc=A", |raftz| {
             raftz["A"].as_object().is_some_and(|groups| groups.len() == 1)
@@ -169,67 +172,75 @@ async fn every_node_shows_the_cluster() -> Result<()> {
 async fn the_system_account_reaches_every_node() -> Result<()> {
     let cluster = start().await?;
     let client = operator(&cluster, 1).await?;
-    let all = answers(&client, "$SYS.REQ.SERVER.PING", "", 3).await?;
-    ensure!(names(&all) == ["n0", "n1", "n2"], "{all:?}");
+    let all = request_many(&client, "$SYS.REQ.SERVER.PING", "", 3).await?;
+    ensure!(server_names(&all) == ["n0", "n1", "n2"], "{all:?}");
     ensure!(
-        all.iter().all(|answer| answer["statsz"]["active_servers"] == 3),
+        all.iter()
+            .all(|response| response["statsz"]["active_servers"] == 3),
         "{all:?}"
     );
     for kind in [
         "STATSZ", "VARZ", "CONNZ", "ROUTEZ", "SUBSZ", "JSZ", "RAFTZ", "HEALTHZ",
     ] {
-        let all = answers(&client, &format!("$SYS.REQ.SERVER.PING.{kind}"), "", 3).await?;
-        ensure!(names(&all) == ["n0", "n1", "n2"], "{kind}: {all:?}");
+        let all = request_many(&client, &format!("$SYS.REQ.SERVER.PING.{kind}"), "", 3).await?;
+        ensure!(server_names(&all) == ["n0", "n1", "n2"], "{kind}: {all:?}");
         ensure!(
-            all.iter().all(|answer| answer["error"].is_null()),
+            all.iter().all(|response| response["error"].is_null()),
             "{kind}: {all:?}"
         );
     }
-    let one = answers(&client, "$SYS.REQ.SERVER.PING.VARZ", r#"{"server_name":"n2"}"#, 1).await?;
-    ensure!(names(&one) == ["n2"], "{one:?}");
+    let one = request_many(&client, "$SYS.REQ.SERVER.PING.VARZ", r#"{"server_name":"n2"}"#, 1).await?;
+    ensure!(server_names(&one) == ["n2"], "{one:?}");
     let id = one[0]["server"]["id"].as_str().unwrap_or_default();
-    let health = answers(&client, &format!("$SYS.REQ.SERVER.{id}.HEALTHZ"), "", 1).await?;
+    let health = request_many(&client, &format!("$SYS.REQ.SERVER.{id}.HEALTHZ"), "", 1).await?;
     ensure!(
         health[0]["data"] == json!({"status": "ok", "status_code": 200}),
         "{health:?}"
     );
-    let bad = answers(&client, "$SYS.REQ.SERVER.PING.CONNZ", "{bad", 3).await?;
-    ensure!(bad.iter().all(|answer| answer["error"]["code"] == 400), "{bad:?}");
-    let leader = answers(&client, "$SYS.REQ.SERVER.PING.JSZ", r#"{"leader_only":true}"#, 1).await?;
+    let bad = request_many(&client, "$SYS.REQ.SERVER.PING.CONNZ", "{bad", 3).await?;
+    ensure!(
+        bad.iter().all(|response| response["error"]["code"] == 400),
+        "{bad:?}"
+    );
+    let leader = request_many(&client, "$SYS.REQ.SERVER.PING.JSZ", r#"{"leader_only":true}"#, 1).await?;
     let meta = &leader[0]["data"]["meta_cluster"];
     ensure!(meta["leader"] == leader[0]["server"]["name"], "{leader:?}");
     // Other accounts cannot reach the system subjects.
-    let answer = Api::open(cluster.node(0))
+    let response = Api::open(cluster.node(0))
         .await?
         .request("$SYS.REQ.SERVER.PING", &[], b"")
         .await?;
-    ensure!(answer.status() == Some(503), "{answer:?}");
+    ensure!(response.status() == Some(503), "{response:?}");
     Ok(())
 }
 
 #[tokio::test]
-async fn the_lead_is_handed_over_and_stays() -> Result<()> {
+async fn step_down_transfers_leadership_and_it_stays() -> Result<()> {
     let cluster = start().await?;
     let mut api = Api::open(cluster.node(0)).await?;
     api.consumer("s", "c", json!({"ack_policy": "explicit"})).await?;
     let before = leader(&cluster, None).await?;
-    api.done("STREAM.LEADER.STEPDOWN.s", &Value::Null).await?;
+    api.call_ok("STREAM.LEADER.STEPDOWN.s", &Value::Null).await?;
     let after = leader(&cluster, Some(&before)).await?;
     let preferred = ["n0", "n1", "n2"]
         .into_iter()
         .find(|name| **name != *after)
         .unwrap_or_default();
     let placement = json!({"placement": {"preferred": preferred}});
-    api.done("CONSUMER.LEADER.STEPDOWN.s.c", &placement).await?;
+    api.call_ok("CONSUMER.LEADER.STEPDOWN.s.c", &placement).await?;
     ensure!(leader(&cluster, Some(&after)).await? == preferred);
-    let refused = api.refused(10005, "STREAM.LEADER.STEPDOWN.s", &placement).await?;
+    let refused = api
+        .call_refused(10005, "STREAM.LEADER.STEPDOWN.s", &placement)
+        .await?;
     ensure!(refused["description"] == format!("preferred server \"{preferred}\" is already leader"));
     let unknown = json!({"placement": {"preferred": "nx"}});
-    let refused = api.refused(10005, "STREAM.LEADER.STEPDOWN.s", &unknown).await?;
-    ensure!(refused["description"] == "preferred server \"nx\" not known");
-    api.refused(10059, "STREAM.LEADER.STEPDOWN.nope", &Value::Null)
+    let refused = api
+        .call_refused(10005, "STREAM.LEADER.STEPDOWN.s", &unknown)
         .await?;
-    api.refused(10014, "CONSUMER.LEADER.STEPDOWN.s.nope", &Value::Null)
+    ensure!(refused["description"] == "preferred server \"nx\" not known");
+    api.call_refused(10059, "STREAM.LEADER.STEPDOWN.nope", &Value::Null)
+        .await?;
+    api.call_refused(10014, "CONSUMER.LEADER.STEPDOWN.s.nope", &Value::Null)
         .await?;
     api.stored("s.a", "still there").await?;
     ensure!(leader(&cluster, None).await? == preferred);
@@ -237,13 +248,13 @@ async fn the_lead_is_handed_over_and_stays() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_names_are_handed_over() -> Result<()> {
+async fn metadata_leader_steps_down() -> Result<()> {
     let cluster = start().await?;
     let client = operator(&cluster, 0).await?;
     let leader = || watch::json(cluster.node(0), "/jsz").map(|jsz| jsz["meta_cluster"]["leader"].clone());
     let before = leader()?;
-    let answer = answers(&client, "$JS.API.META.LEADER.STEPDOWN", "", 1).await?;
-    ensure!(answer[0]["success"] == true, "{answer:?}");
+    let response = request_many(&client, "$JS.API.META.LEADER.STEPDOWN", "", 1).await?;
+    ensure!(response[0]["success"] == true, "{response:?}");
     watch::until(cluster.node(0), "/jsz", |jsz| {
         let leader = &jsz["meta_cluster"]["leader"];
         leader.is_string() && *leader != before
@@ -253,18 +264,18 @@ async fn the_names_are_handed_over() -> Result<()> {
     Ok(())
 }
 
-const HANDED_OVER: usize = 6;
+const LEADER_TRANSFERS: usize = 6;
 
 #[tokio::test]
-async fn streams_are_created_while_the_lead_is_handed_over() -> Result<()> {
+async fn streams_are_created_during_leadership_transfers() -> Result<()> {
     let cluster = start().await?;
     let client = operator(&cluster, 0).await?;
-    let handing_over = async {
+    let transfers = async {
         let mut api = Api::open(cluster.node(0)).await?;
-        for turn in 0..HANDED_OVER {
+        for round in 0..LEADER_TRANSFERS {
             // Error responses are ignored: a refused step-down is requested again in a later round.
-            if turn % 2 == 0 {
-                answers(&client, "$JS.API.META.LEADER.STEPDOWN", "", 1).await?;
+            if round % 2 == 0 {
+                request_many(&client, "$JS.API.META.LEADER.STEPDOWN", "", 1).await?;
             } else {
                 api.request("$JS.API.STREAM.LEADER.STEPDOWN.s", &[], b"").await?;
             }
@@ -274,8 +285,8 @@ async fn streams_are_created_while_the_lead_is_handed_over() -> Result<()> {
     };
     let creating = async |number: usize| {
         let mut api = Api::open(cluster.node(number)).await?;
-        for turn in 0.. {
-            let name = format!("n{number}-{turn}");
+        for round in 0.. {
+            let name = format!("n{number}-{round}");
             api.stream(&name, json!({"subjects": [&name], "num_replicas": 3}))
                 .await
                 .with_context(|| name)?;
@@ -283,7 +294,7 @@ async fn streams_are_created_while_the_lead_is_handed_over() -> Result<()> {
         anyhow::Ok(())
     };
     tokio::select! {
-        handed_over = handing_over => handed_over,
+        handed_over = transfers => handed_over,
         created = creating(0) => created,
         created = creating(1) => created,
         created = creating(2) => created,
@@ -291,12 +302,12 @@ async fn streams_are_created_while_the_lead_is_handed_over() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_node_without_the_others_is_not_well() -> Result<()> {
+async fn node_without_quorum_is_unhealthy() -> Result<()> {
     let mut cluster = start().await?;
     cluster.kill(1)?;
     cluster.kill(2)?;
     let node = cluster.node(0);
-    until_well(&cluster, 0, false).await?;
+    until_health(&cluster, 0, false).await?;
     for query in ["js-enabled-only=true", "js-server-only=true"] {
         ensure!(watch::json(node, &format!("/healthz?{query}"))?["status"] == "ok");
     }
@@ -304,7 +315,7 @@ async fn a_node_without_the_others_is_not_well() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_command_line_shows_who_leads() -> Result<()> {
+async fn cluster_status_shows_group_leaders() -> Result<()> {
     let mut cluster = start().await?;
     cluster.kill(2)?;
     // Leadership can change between the two requests, and the status omits responses that come late.

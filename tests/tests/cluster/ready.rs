@@ -3,21 +3,21 @@
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::operator::publish;
-use mainstem_tests::server::PATIENCE;
-use mainstem_tests::watch::{self, ASK_INTERVAL};
+use mainstem_tests::server::WAIT_TIMEOUT;
+use mainstem_tests::watch::{self, POLL_INTERVAL};
 use serde_json::json;
 
 fn is_ready(cluster: &Cluster, number: usize) -> bool {
     watch::json(cluster.node(number), "/readyz").is_ok()
 }
 
-async fn until(holds: impl Fn() -> bool) -> Result<()> {
+async fn until(condition: impl Fn() -> bool) -> Result<()> {
     let waiting = async {
-        while !holds() {
-            tokio::time::sleep(ASK_INTERVAL).await;
+        while !condition() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    Ok(tokio::time::timeout(PATIENCE, waiting).await?)
+    Ok(tokio::time::timeout(WAIT_TIMEOUT, waiting).await?)
 }
 
 #[tokio::test]
@@ -48,10 +48,10 @@ async fn a_node_is_ready_when_it_has_caught_up_and_stays_so_without_a_quorum() -
         // After a full cluster stop, in-memory groups restart only once all nodes are back.
         cluster.start_again(1)?;
         until(|| is_ready(cluster, 2)).await?;
-        let held = watch::json(cluster.node(2), "/jsz")?;
+        let jsz = watch::json(cluster.node(2), "/jsz")?;
         ensure!(
-            held["messages"] == 100,
-            "it was ready without what it missed: {held}"
+            jsz["messages"] == 100,
+            "it was ready without what it missed: {jsz}"
         );
         Ok(())
     })

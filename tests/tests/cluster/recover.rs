@@ -10,10 +10,10 @@ use mainstem_tests::server::Signal;
 
 fn recover(cluster: &Cluster, number: usize, force: &[&str]) -> Result<String> {
     let program = std::fs::canonicalize(binaries::broker()?)?;
-    let folder = cluster.node(number).folder().join("store").join("jetstream");
+    let dir = cluster.node(number).dir().join("store").join("jetstream");
     let output = Command::new(program)
         .args(["cluster", "recover"])
-        .arg(folder)
+        .arg(dir)
         .args(force)
         .output()?;
     ensure!(output.status.success() != force.is_empty(), "{output:?}");
@@ -21,17 +21,17 @@ fn recover(cluster: &Cluster, number: usize, force: &[&str]) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_node_goes_on_alone() -> Result<()> {
+async fn last_node_recovers_as_the_only_voter() -> Result<()> {
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 50).await?;
         until_spread(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(0)?;
         cluster.kill(1)?;
-        cluster.end(2, Signal::TERM)?;
-        let said = recover(cluster, 2, &[])?;
-        ensure!(said.contains("Nothing was changed"), "{said}");
-        let said = recover(cluster, 2, &["--force"])?;
-        ensure!(said.contains("are lost"), "{said}");
+        cluster.stop(2, Signal::TERM)?;
+        let stderr = recover(cluster, 2, &[])?;
+        ensure!(stderr.contains("Nothing was changed"), "{stderr}");
+        let stderr = recover(cluster, 2, &["--force"])?;
+        ensure!(stderr.contains("are lost"), "{stderr}");
         cluster.start_again(2)?;
         check(cluster, 2, &acknowledged).await?;
         acknowledged.extend(publish(cluster, 2, "alone", 20).await?);

@@ -15,7 +15,7 @@ async fn until_reported(cluster: &Cluster, streams: &[Value]) -> Result<()> {
             .contains(&metric)
             .then_some(()))
     });
-    reported.await.map_err(|error| cluster.explain(error))
+    reported.await.map_err(|error| cluster.attach_logs(error))
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::load::{Load, until_well};
+use mainstem_tests::load::{Load, until_healthy};
 use mainstem_tests::operator::publish;
 use mainstem_tests::server::Signal;
 use serde_json::json;
@@ -17,18 +17,18 @@ async fn a_rolling_restart_loses_nothing() -> Result<()> {
         cluster.create_stream(0, "S", config).await?;
         let load = Load::start(cluster, "S", PUBLISHERS).await?;
         for node in 0..3 {
-            cluster.end(node, Signal::TERM)?;
-            load.until_served().await?;
+            cluster.stop(node, Signal::TERM)?;
+            load.until_progress().await?;
             cluster.start_again(node)?;
             // Wait until this node is healthy before stopping the next.
-            until_well(cluster, node).await?;
+            until_healthy(cluster, node).await?;
         }
-        load.until_served().await?;
+        load.until_progress().await?;
         let acknowledged = load.stop().await?;
         acknowledged.check(cluster).await?;
         // Validate the check itself: it must fail once a message is deleted.
         let mut api = Api::open(cluster.node(0)).await?;
-        api.done("STREAM.MSG.DELETE.S", &json!({"seq": 1})).await?;
+        api.call_ok("STREAM.MSG.DELETE.S", &json!({"seq": 1})).await?;
         let error = acknowledged.check(cluster).await.err();
         let error = format!("{:#}", error.context("a lost message is not missed")?);
         ensure!(error.contains("where 0 is missing"), "{error}");
@@ -38,7 +38,7 @@ async fn a_rolling_restart_loses_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_goes_when_the_others_can_do_without_it() -> Result<()> {
+async fn lame_duck_node_exits_only_when_quorum_is_safe() -> Result<()> {
     let lame_duck = "lame_duck_duration: 60s\nlame_duck_grace_period: 1ms\n";
     let mut cluster = Cluster::start_with(3, lame_duck).await?;
     let tested = async {
@@ -56,5 +56,5 @@ async fn a_node_goes_when_the_others_can_do_without_it() -> Result<()> {
         Ok(())
     };
     let result: Result<()> = tested.await;
-    result.map_err(|error| cluster.explain(error))
+    result.map_err(|error| cluster.attach_logs(error))
 }

@@ -30,7 +30,7 @@ fn threads(server: &Server, prefix: &str) -> Result<Vec<PathBuf>> {
 }
 
 /// The last log index of each data group.
-fn groups(server: &Server) -> Result<BTreeMap<u32, u64>> {
+fn last_log_indexes(server: &Server) -> Result<BTreeMap<u32, u64>> {
     let parse = |line: &str| {
         let (group, index) = line
             .strip_prefix("mainstem_raft_appended_entries_total{group=\"")?
@@ -47,14 +47,14 @@ fn groups(server: &Server) -> Result<BTreeMap<u32, u64>> {
 }
 
 fn written_since(server: &Server, before: &BTreeMap<u32, u64>) -> Result<BTreeSet<u32>> {
-    let written = groups(server)?
+    let written = last_log_indexes(server)?
         .into_iter()
         .filter(|(group, index)| before.get(group) != Some(index));
     Ok(written.map(|(group, _)| group).collect())
 }
 
 /// Creates streams that each hold one message, containing the stream's name.
-async fn create(server: &Server, numbers: std::ops::Range<usize>) -> Result<()> {
+async fn create_streams(server: &Server, numbers: std::ops::Range<usize>) -> Result<()> {
     let mut api = Api::open(server).await?;
     for name in numbers.map(|number| format!("s{number}")) {
         api.stream(&name, json!({})).await?;
@@ -63,11 +63,11 @@ async fn create(server: &Server, numbers: std::ops::Range<usize>) -> Result<()> 
     Ok(())
 }
 
-async fn check(server: &Server, count: usize) -> Result<()> {
+async fn check_streams(server: &Server, count: usize) -> Result<()> {
     let mut api = Api::open(server).await?;
     for name in (0..count).map(|number| format!("s{number}")) {
         let found = api
-            .done(&format!("STREAM.MSG.GET.{name}"), &json!({"seq": 1}))
+            .call_ok(&format!("STREAM.MSG.GET.{name}"), &json!({"seq": 1}))
             .await?;
         ensure!(
             found["message"]["data"] == data_encoding::BASE64.encode(name.as_bytes()),
@@ -88,7 +88,7 @@ fn mainstem(directory: &Path, arguments: &[&str]) -> Result<()> {
 }
 
 #[tokio::test]
-async fn pools_follow_the_cores_and_their_keys() -> Result<()> {
+async fn pool_sizes_follow_the_core_count_and_overrides() -> Result<()> {
     let keys = "limits: {workers: 3, service_threads: 5, stream_threads: 6, reader_threads: 7, compute_threads: 1, storage_jobs: 4}";
     let cases = [
         (kafka::launch("")?.env(CORES, "2"), [2, 2, 1, 4, 2, 2]),
@@ -125,14 +125,14 @@ async fn pools_follow_the_cores_and_their_keys() -> Result<()> {
 fn probes_are_answered_by_their_own_threads() -> Result<()> {
     let server = kafka::start("limits: {service_threads: 1}")?;
     let wakeups = || -> Result<u64> {
-        let of_thread = |task: &PathBuf| -> Result<u64> {
+        let context_switches = |task: &PathBuf| -> Result<u64> {
             let status = fs::read_to_string(task.join("status"))?;
             let counts = status
                 .lines()
                 .filter_map(|line| line.split_once("ctxt_switches:")?.1.trim().parse::<u64>().ok());
             Ok(counts.sum())
         };
-        threads(&server, "monitor")?.iter().map(of_thread).sum()
+        threads(&server, "monitor")?.iter().map(context_switches).sum()
     };
     let mut clients = (0..32)
         .map(|_| kafka::Client::open(&server))
@@ -143,7 +143,9 @@ fn probes_are_answered_by_their_own_threads() -> Result<()> {
             // ApiVersions
             client.send(18, 0, &[])?;
         }
-        mainstem_tests::protocols::retry(mainstem_tests::server::PATIENCE, || watch::text(&server, path))?;
+        mainstem_tests::protocols::retry(mainstem_tests::server::WAIT_TIMEOUT, || {
+            watch::text(&server, path)
+        })?;
     }
     ensure!(wakeups()? > before + 20, "the monitor threads were idle");
     Ok(())
@@ -152,17 +154,17 @@ fn probes_are_answered_by_their_own_threads() -> Result<()> {
 #[tokio::test]
 async fn the_group_count_can_change_between_restarts() -> Result<()> {
     let mut server = kafka::start(&yaml(1))?;
-    create(&server, 0..4).await?;
+    create_streams(&server, 0..4).await?;
     let steps: [(usize, &[u32], usize); 3] = [(4, &[1, 4, 5, 6], 3), (2, &[1, 4], 6), (1, &[1], 6)];
     for ((count, written, opened), streams) in steps.into_iter().zip([4, 8, 12]) {
-        fs::write(server.folder().join("mainstem.yaml"), yaml(count))?;
+        fs::write(server.dir().join("mainstem.yaml"), yaml(count))?;
         server.restart(Signal::KILL)?;
-        let before = groups(&server)?;
+        let before = last_log_indexes(&server)?;
         ensure!(before.len() == opened, "{before:?}");
-        create(&server, streams..streams + 4).await?;
+        create_streams(&server, streams..streams + 4).await?;
         let found = written_since(&server, &before)?;
         ensure!(found.iter().eq(written), "{count} groups: {found:?}");
-        check(&server, streams + 4).await?;
+        check_streams(&server, streams + 4).await?;
     }
     Ok(())
 }
@@ -170,13 +172,13 @@ async fn the_group_count_can_change_between_restarts() -> Result<()> {
 #[tokio::test]
 async fn only_a_second_group_activates_the_format() -> Result<()> {
     let mut server = kafka::start(&yaml(4))?;
-    create(&server, 0..1).await?;
+    create_streams(&server, 0..1).await?;
     server.signal(Signal::TERM)?;
     server.await_exit()?;
     ensure!(!server.log().contains(FORMAT_5), "{}", server.log());
     server.start_again()?;
     server.await_ready()?;
-    create(&server, 1..2).await?;
+    create_streams(&server, 1..2).await?;
     server.await_log(FORMAT_5).map(drop)
 }
 
@@ -186,7 +188,7 @@ async fn the_partitions_of_a_topic_are_spread() -> Result<()> {
         .env(CORES, "16")
         .start()?;
     kafka::kcat(&server, &["-P", "-t", "t", "-p", "7"], "last\n")?;
-    ensure!(groups(&server)?.into_keys().eq(1..=10));
+    ensure!(last_log_indexes(&server)?.into_keys().eq(1..=10));
     ensure!(kafka::kcat(&server, &["-C", "-t", "t", "-e"], "")? == "last\n");
     Ok(())
 }
@@ -202,7 +204,7 @@ async fn a_cluster_spreads_streams_that_are_created_together() -> Result<()> {
     let mut api = Api::open(cluster.node(0)).await?;
     for number in 0..6 {
         let config = json!({"name": format!("s{number}"), "num_replicas": 3});
-        api.ask(
+        api.send_request(
             &format!("$JS.API.STREAM.CREATE.s{number}"),
             &[],
             config.to_string().as_bytes(),
@@ -213,7 +215,7 @@ async fn a_cluster_spreads_streams_that_are_created_together() -> Result<()> {
     for number in 0..6 {
         let config = json!({"name": format!("s{number}"), "num_replicas": 3});
         let info = until("the stream exists", async || {
-            api.done(&format!("STREAM.CREATE.s{number}"), &config)
+            api.call_ok(&format!("STREAM.CREATE.s{number}"), &config)
                 .await
                 .map(Some)
         })
@@ -232,10 +234,10 @@ async fn a_cluster_spreads_streams_that_are_created_together() -> Result<()> {
 #[tokio::test]
 async fn a_backup_is_restored_into_another_group_count() -> Result<()> {
     let (source, target) = (kafka::start(&yaml(5))?, kafka::start(&yaml(3))?);
-    create(&source, 0..6).await?;
+    create_streams(&source, 0..6).await?;
     for (command, server) in [("backup", &source), ("restore", &target)] {
         mainstem(
-            source.folder(),
+            source.dir(),
             &[
                 command,
                 "archive",
@@ -244,17 +246,17 @@ async fn a_backup_is_restored_into_another_group_count() -> Result<()> {
             ],
         )?;
     }
-    ensure!(groups(&target)?.into_keys().eq(1..=5));
-    check(&target, 6).await
+    ensure!(last_log_indexes(&target)?.into_keys().eq(1..=5));
+    check_streams(&target, 6).await
 }
 
 #[tokio::test]
 async fn a_repair_finds_all_groups_without_the_watermark() -> Result<()> {
     let mut server = kafka::start(&yaml(4))?;
-    create(&server, 0..4).await?;
+    create_streams(&server, 0..4).await?;
     server.signal(Signal::TERM)?;
     server.await_exit()?;
-    let data = server.folder().join("mainstem-data");
+    let data = server.dir().join("mainstem-data");
     fs::remove_file(data.join("watermark"))?;
     for file in fs::read_dir(data.join("state"))? {
         let path = file?.path();
@@ -265,7 +267,7 @@ async fn a_repair_finds_all_groups_without_the_watermark() -> Result<()> {
     mainstem(&data, &["doctor", "--accept-loss", "."])?;
     server.start_again()?;
     server.await_ready()?;
-    check(&server, 4).await
+    check_streams(&server, 4).await
 }
 
 #[tokio::test]
@@ -274,13 +276,13 @@ async fn a_node_takes_all_its_groups_into_a_cluster() -> Result<()> {
     let alone = Launch::jetstream(&binaries::broker()?, config)?
         .env("MAINSTEM_LIMITS_STREAM_GROUPS", "3")
         .start()?;
-    create(&alone, 0..3).await?;
-    ensure!(groups(&alone)?.into_keys().eq(1..=5));
+    create_streams(&alone, 0..3).await?;
+    ensure!(last_log_indexes(&alone)?.into_keys().eq(1..=5));
     let mut cluster = Cluster::grow(vec![alone], 3)?;
     cluster.await_ready().await?;
     let served = until("another node serves the streams", async || {
-        check(cluster.node(1), 3).await.map(Some)
+        check_streams(cluster.node(1), 3).await.map(Some)
     })
     .await;
-    served.map_err(|error| cluster.explain(error))
+    served.map_err(|error| cluster.attach_logs(error))
 }

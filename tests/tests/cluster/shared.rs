@@ -11,17 +11,17 @@ use futures_util::StreamExt;
 use mainstem_tests::cluster::Cluster;
 use tokio::time::{sleep, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Total time allowed for retries: several times [`REQUEST_TIMEOUT`].
-const AGAIN: Duration = Duration::from_secs(90);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 async fn clients(cluster: &Cluster) -> Result<Vec<Client>> {
     let mut clients = Vec::new();
     for url in cluster.urls()? {
-        let options = ConnectOptions::new().request_timeout(Some(PATIENCE));
+        let options = ConnectOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
         clients.push(options.connect(url).await?);
     }
     Ok(clients)
@@ -41,16 +41,16 @@ fn stream(name: &str, replicas: usize) -> Config {
 }
 
 /// Retries `attempt` until it succeeds, as a client does during an election.
-async fn again<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let trying = async {
+async fn retry<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let attempts = async {
         loop {
-            match ask().await {
-                Ok(answer) => return answer,
-                Err(_) => sleep(PAUSE).await,
+            match attempt().await {
+                Ok(response) => return response,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         }
     };
-    timeout(AGAIN, trying)
+    timeout(RETRY_TIMEOUT, attempts)
         .await
         .with_context(|| format!("waited in vain for {what}"))
 }
@@ -66,11 +66,11 @@ async fn fetch(consumer: &PullConsumer, count: usize) -> Result<Vec<Message>> {
     let mut batch = consumer
         .fetch()
         .max_messages(count)
-        .expires(PATIENCE)
+        .expires(REQUEST_TIMEOUT)
         .messages()
         .await?;
     let mut messages = Vec::new();
-    while let Some(message) = timeout(PATIENCE, batch.next()).await? {
+    while let Some(message) = timeout(REQUEST_TIMEOUT, batch.next()).await? {
         match message {
             Ok(message) => messages.push(message),
             Err(error) => bail!("{error}"),
@@ -88,7 +88,7 @@ fn sequences(messages: &[Message]) -> Result<Vec<u64>> {
 }
 
 async fn leader(context: &Context, name: &str) -> Result<usize> {
-    again("a leader", async || {
+    retry("a leader", async || {
         let info = context.get_stream(name).await?.get_info().await?;
         let leader = info
             .cluster
@@ -101,10 +101,10 @@ async fn leader(context: &Context, name: &str) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_says_the_same_of_an_account() -> Result<()> {
+async fn every_node_reports_the_same_account_usage() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let contexts = contexts(cluster).await?;
-        let made = again("a stream", async || {
+        let created = retry("a stream", async || {
             Ok(contexts[0].get_or_create_stream(stream("S", 1)).await?)
         })
         .await?;
@@ -112,10 +112,10 @@ async fn every_node_says_the_same_of_an_account() -> Result<()> {
             durable_name: Some("c".to_owned()),
             ..pull::Config::default()
         };
-        made.create_consumer(durable).await?;
+        created.create_consumer(durable).await?;
         publish(&contexts[0], "S.a", "x").await?;
         for context in &contexts {
-            again("the account", async || {
+            retry("the account", async || {
                 let account = context.query_account().await?;
                 ensure!((account.streams, account.consumers) == (1, 1) && account.storage > 0);
                 Ok(())
@@ -128,12 +128,12 @@ async fn every_node_says_the_same_of_an_account() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_and_requests_go_between_nodes() -> Result<()> {
+async fn messages_and_requests_are_routed_between_nodes() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let clients = clients(cluster).await?;
-        let mut everywhere = Vec::new();
+        let mut subscriptions = Vec::new();
         for client in &clients {
-            everywhere.push(client.subscribe("all").await?);
+            subscriptions.push(client.subscribe("all").await?);
             client.flush().await?;
         }
         let mut group = Vec::new();
@@ -151,24 +151,26 @@ async fn messages_and_requests_go_between_nodes() -> Result<()> {
             }));
         }
         // Retry while subscription interest propagates to the other nodes.
-        again("an answer", async || {
+        retry("an answer", async || {
             Ok(clients[0].request("work", "first".into()).await?)
         })
         .await?;
         for number in 0..100 {
-            let answer = clients[0].request("work", number.to_string().into()).await?;
-            ensure!(answer.payload == number.to_string().as_bytes());
+            let response = clients[0].request("work", number.to_string().into()).await?;
+            ensure!(response.payload == number.to_string().as_bytes());
         }
-        again("all to hear", async || {
+        retry("all to hear", async || {
             clients[0].publish("all", "here".into()).await?;
-            for messages in &mut everywhere {
-                timeout(PAUSE * 10, messages.next()).await?.context("the end")?;
+            for messages in &mut subscriptions {
+                timeout(RETRY_DELAY * 10, messages.next())
+                    .await?
+                    .context("the end")?;
             }
             Ok(())
         })
         .await?;
-        let nobody = clients[2].request("nobody", "".into()).await;
-        ensure!(nobody.is_err_and(|error| error.to_string().contains("no responders")));
+        let no_responders = clients[2].request("nobody", "".into()).await;
+        ensure!(no_responders.is_err_and(|error| error.to_string().contains("no responders")));
         group.iter().for_each(|task| task.abort());
         Ok(())
     })
@@ -180,14 +182,14 @@ async fn streams_are_served_through_any_node() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let contexts = contexts(cluster).await?;
         for (replicas, name) in [(1, "one"), (3, "three")] {
-            again("the stream", async || {
+            retry("the stream", async || {
                 Ok(contexts[0].get_or_create_stream(stream(name, replicas)).await?)
             })
             .await?;
             for round in 0..5 {
                 for (at, context) in contexts.iter().enumerate() {
                     let subject = format!("{name}.a");
-                    let seq = again("the stream", async || {
+                    let seq = retry("the stream", async || {
                         publish(context, &subject, &format!("{round} {at}")).await
                     });
                     ensure!(seq.await? == round * 3 + at as u64 + 1);
@@ -235,7 +237,7 @@ async fn streams_are_served_through_any_node() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_read_through_any_node_has_what_was_put() -> Result<()> {
+async fn kv_get_on_any_node_sees_the_latest_put() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let contexts = contexts(cluster).await?;
         let config = kv::Config {
@@ -243,14 +245,14 @@ async fn a_bucket_read_through_any_node_has_what_was_put() -> Result<()> {
             num_replicas: 3,
             ..Default::default()
         };
-        let first = again("the bucket", async || {
+        let first = retry("the bucket", async || {
             Ok(contexts[0].create_key_value(config.clone()).await?)
         })
         .await?;
         let mut stores = vec![first];
         for context in &contexts[1..] {
             stores.push(
-                again("the bucket", async || {
+                retry("the bucket", async || {
                     Ok(context.get_key_value("settings").await?)
                 })
                 .await?,
@@ -270,10 +272,10 @@ async fn a_bucket_read_through_any_node_has_what_was_put() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_goes_on_while_a_node_is_gone() -> Result<()> {
+async fn stream_stays_available_while_a_node_is_down() -> Result<()> {
     Cluster::run(3, async |cluster| {
         let contexts = contexts(cluster).await?;
-        again("the stream", async || {
+        retry("the stream", async || {
             Ok(contexts[0].get_or_create_stream(stream("S", 3)).await?)
         })
         .await?;
@@ -281,23 +283,26 @@ async fn a_stream_goes_on_while_a_node_is_gone() -> Result<()> {
         for number in 0..100 {
             acknowledged.push(publish(&contexts[number % 3], "S.a", &number.to_string()).await?);
         }
-        let gone = leader(&contexts[0], "S").await?;
-        cluster.kill(gone)?;
-        let left: Vec<&Context> = (0..3).filter(|at| *at != gone).map(|at| &contexts[at]).collect();
+        let killed = leader(&contexts[0], "S").await?;
+        cluster.kill(killed)?;
+        let survivors: Vec<&Context> = (0..3)
+            .filter(|at| *at != killed)
+            .map(|at| &contexts[at])
+            .collect();
         for number in 100..200_usize {
-            let context = left[number % 2];
-            let seq = again("an acknowledgement", async || {
+            let context = survivors[number % 2];
+            let seq = retry("an acknowledgement", async || {
                 publish(context, "S.a", &number.to_string()).await
             });
             acknowledged.push(seq.await?);
         }
-        cluster.start_again(gone)?;
+        cluster.start_again(killed)?;
         cluster.await_ready().await?;
         let urls = cluster.urls()?;
-        let back = jetstream::new(async_nats::connect(&urls[gone]).await?);
-        let stream = again("the stream", async || Ok(back.get_stream("S").await?)).await?;
+        let restarted = jetstream::new(async_nats::connect(&urls[killed]).await?);
+        let stream = retry("the stream", async || Ok(restarted.get_stream("S").await?)).await?;
         for (number, seq) in acknowledged.into_iter().enumerate() {
-            let message = again("a message", async || Ok(stream.get_raw_message(seq).await?)).await?;
+            let message = retry("a message", async || Ok(stream.get_raw_message(seq).await?)).await?;
             ensure!(
                 message.payload == number.to_string().as_bytes(),
                 "{seq}: {message:?}"

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
-use mainstem_tests::operator::{CONFIG, check, ordered, publish, status, until};
+use mainstem_tests::operator::{CONFIG, check, publish, run_command, status, until};
 use mainstem_tests::server::Signal;
 use mainstem_tests::watch;
 use serde_json::{Value, json};
@@ -81,8 +81,8 @@ async fn a_cluster_that_gains_uneven_zones_survives_the_loss_of_the_largest() ->
     let tested = async {
         let acknowledged = fill(&cluster).await?;
         for (node, zone) in ["a", "a", "a", "b", "c"].into_iter().enumerate() {
-            cluster.end(node, Signal::TERM)?;
-            let file = cluster.node(node).folder().join("server.conf");
+            cluster.stop(node, Signal::TERM)?;
+            let file = cluster.node(node).dir().join("server.conf");
             std::fs::write(&file, std::fs::read_to_string(&file)? + tag(zone).as_str())?;
             cluster.start_again(node)?;
             let is_ready = async || watch::text(cluster.node(node), "/readyz").map(Some);
@@ -91,7 +91,7 @@ async fn a_cluster_that_gains_uneven_zones_survives_the_loss_of_the_largest() ->
         until_spread(&cluster, 3, 5).await?;
         lose_zone(&mut cluster, &[0, 1, 2], 3, acknowledged).await
     };
-    tested.await.map_err(|error| cluster.explain(error))
+    tested.await.map_err(|error| cluster.attach_logs(error))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,7 +104,7 @@ async fn replicas_return_to_a_zone_whose_only_node_was_replaced() -> Result<()> 
         until_spread(&cluster, 3, 4).await?;
         cluster.kill(0)?;
         until("n0 is removed", async || {
-            ordered(&cluster, 3, &["remove", "n0", "--force"]).map(Some)
+            run_command(&cluster, 3, &["remove", "n0", "--force"]).map(Some)
         })
         .await?;
         // The metadata group and the stream's group now each have two replicas in zone a.
@@ -113,5 +113,5 @@ async fn replicas_return_to_a_zone_whose_only_node_was_replaced() -> Result<()> 
         until_spread(&cluster, 3, 4).await?;
         lose_zone(&mut cluster, &[1, 2], 3, acknowledged).await
     };
-    tested.await.map_err(|error| cluster.explain(error))
+    tested.await.map_err(|error| cluster.attach_logs(error))
 }

@@ -21,7 +21,7 @@ pub type Identity = (CertificateDer<'static>, KeyPair);
 
 /// A certificate authority, and a directory with its certificate and a server certificate and key for localhost.
 pub struct Authority {
-    folder: TempDir,
+    dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
 }
@@ -36,7 +36,7 @@ impl Authority {
         let key = KeyPair::generate()?;
         let own = params.self_signed(&key)?;
         let authority = Self {
-            folder: tempfile::tempdir()?,
+            dir: tempfile::tempdir()?,
             certificate: own.der().clone(),
             issuer: Issuer::new(params, key),
         };
@@ -51,11 +51,11 @@ impl Authority {
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// Returns a `tls` configuration block with this authority's files and the extra `settings`.
-    pub fn block(&self, settings: &str) -> String {
+    pub fn tls_block(&self, settings: &str) -> String {
         let path = |name| self.path(name).display().to_string();
         format!(
             "tls {{ cert_file: {:?}, key_file: {:?}, ca_file: {:?}, timeout: 30, {settings} }}",
@@ -81,7 +81,7 @@ impl Authority {
     }
 
     /// Performs the client TLS handshake, trusting this authority and presenting `identity`, if any.
-    pub async fn secure(
+    pub async fn connect_tls(
         &self,
         stream: TcpStream,
         identity: Option<&Identity>,
@@ -114,8 +114,8 @@ impl Authority {
     ) -> Result<TlsWire> {
         let mut plain = Wire::open(address).await?;
         plain.info().await?;
-        let mut wire = Wire::new(self.secure(plain.into_stream(), identity).await?);
-        wire.hello(fields).await?;
+        let mut wire = Wire::new(self.connect_tls(plain.into_stream(), identity).await?);
+        wire.send_connect(fields).await?;
         Ok(wire)
     }
 }

@@ -9,29 +9,29 @@ use mainstem_tests::random::Random;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
-use crate::findings::{Findings, Wrong};
-use crate::stream::stored;
+use crate::findings::{Findings, Violation};
+use crate::stream::acked_sequence;
 
 const STREAM: &str = "KV_crash";
 const KEYS: u64 = 5;
 /// Error code for `wrong last sequence`: another client updated the key first.
 const CONFLICT: u64 = 10071;
-const NOTHING_THERE: u64 = 10037;
+const NO_MESSAGE_FOUND: u64 = 10037;
 
 #[derive(Default)]
-struct Key {
+struct KeyHistory {
     /// Successful updates: maps the expected revision to the new revision and value.
-    steps: BTreeMap<u64, (u64, String)>,
+    updates: BTreeMap<u64, (u64, String)>,
     /// Values of updates with an unknown outcome, and the revision that each expected.
     unknown: BTreeMap<String, u64>,
     /// Highest revision acknowledged to any client.
-    last: u64,
+    last_revision: u64,
 }
 
 /// Expected state of the bucket, shared by its clients.
 #[derive(Clone)]
 pub struct Bucket {
-    keys: Arc<Mutex<BTreeMap<u64, Key>>>,
+    keys: Arc<Mutex<BTreeMap<u64, KeyHistory>>>,
     findings: Findings,
 }
 
@@ -52,21 +52,21 @@ impl Bucket {
         Ok(())
     }
 
-    fn keys(&self) -> MutexGuard<'_, BTreeMap<u64, Key>> {
+    fn keys(&self) -> MutexGuard<'_, BTreeMap<u64, KeyHistory>> {
         self.keys.lock()
     }
 
     pub fn count(&self) -> u64 {
-        self.keys().values().map(|key| key.steps.len() as u64).sum()
+        self.keys().values().map(|key| key.updates.len() as u64).sum()
     }
 
     /// Updates random keys until the connection fails.
     pub async fn run(&self, client: u64, api: &mut Api, random: &mut Random) -> Result<()> {
         loop {
             let key = random.within(0..KEYS);
-            let told = self.keys().entry(key).or_default().last;
-            let (revision, value) = last(api, key).await?;
-            self.check_read(key, told, revision, &value);
+            let acknowledged = self.keys().entry(key).or_default().last_revision;
+            let (revision, value) = read_key(api, key).await?;
+            self.check_read(key, acknowledged, revision, &value);
             let value = format!("{client}.{}", random.number());
             self.keys()
                 .entry(key)
@@ -80,47 +80,53 @@ impl Bucket {
                 1 => headers.extend([("KV-Operation", "PURGE"), ("Nats-Rollup", "sub")]),
                 _ => {}
             }
-            let answer = api.put(&subject(key), &headers, &value).await?;
-            self.answered(key, revision, &value, &answer);
+            let response = api.put(&subject(key), &headers, &value).await?;
+            self.record_response(key, revision, &value, &response);
         }
     }
 
-    fn answered(&self, key: u64, expected: u64, value: &str, answer: &Value) {
+    fn record_response(&self, key: u64, expected: u64, value: &str, response: &Value) {
         let mut keys = self.keys();
-        let known = keys.entry(key).or_default();
-        if let Some(revision) = stored(answer) {
-            known.unknown.remove(value);
-            known.last = known.last.max(revision);
-            let before = known.steps.insert(expected, (revision, value.to_owned()));
-            self.findings.check(before.is_none(), Wrong::Twice, || {
+        let history = keys.entry(key).or_default();
+        if let Some(revision) = acked_sequence(response) {
+            history.unknown.remove(value);
+            history.last_revision = history.last_revision.max(revision);
+            let before = history.updates.insert(expected, (revision, value.to_owned()));
+            self.findings.check(before.is_none(), Violation::Twice, || {
                 format!("key {key}: revision {expected} was replaced by {before:?} and by {revision}")
             });
-            self.findings.check(revision > expected, Wrong::Backwards, || {
-                format!("key {key}: {revision} replaces {expected}")
-            });
-        } else if answer["error"]["err_code"] == CONFLICT {
-            known.unknown.remove(value);
+            self.findings
+                .check(revision > expected, Violation::Backwards, || {
+                    format!("key {key}: {revision} replaces {expected}")
+                });
+        } else if response["error"]["err_code"] == CONFLICT {
+            history.unknown.remove(value);
         } else {
-            self.findings.add(Wrong::Refused, format!("key {key}: {answer}"));
+            self.findings
+                .add(Violation::Refused, format!("key {key}: {response}"));
         }
     }
 
     /// Checks a read against the updates that were acknowledged before it began.
-    fn check_read(&self, key: u64, told: u64, revision: u64, value: &str) {
+    fn check_read(&self, key: u64, acknowledged: u64, revision: u64, value: &str) {
         let mut keys = self.keys();
-        let known = keys.entry(key).or_default();
-        self.findings.check(revision >= told, Wrong::Lost, || {
-            format!("key {key} is at {revision}, and {told} was acknowledged")
-        });
-        let step = known.steps.values().find(|(made, _)| *made == revision);
-        if let Some((_, set)) = step {
-            self.findings.check(set == value, Wrong::Lost, || {
+        let history = keys.entry(key).or_default();
+        self.findings
+            .check(revision >= acknowledged, Violation::Lost, || {
+                format!("key {key} is at {revision}, and {acknowledged} was acknowledged")
+            });
+        let update = history
+            .updates
+            .values()
+            .find(|(new_revision, _)| *new_revision == revision);
+        if let Some((_, set)) = update {
+            self.findings.check(set == value, Violation::Lost, || {
                 format!("key {key} at {revision} is {value}, and {set} was acknowledged")
             });
         } else if revision > 0 {
             // The value must come from an update whose outcome is unknown.
-            let is_possible = known.unknown.contains_key(value);
-            self.findings.check(is_possible, Wrong::Twice, || {
+            let is_possible = history.unknown.contains_key(value);
+            self.findings.check(is_possible, Violation::Twice, || {
                 format!("key {key}: nobody set {value}")
             });
         }
@@ -129,17 +135,17 @@ impl Bucket {
     /// Checks all keys after a crash, while no client is writing.
     pub async fn check(&self, api: &mut Api) -> Result<()> {
         for key in 0..KEYS {
-            let told = self.keys().entry(key).or_default().last;
-            let (revision, value) = last(api, key).await?;
-            self.check_read(key, told, revision, &value);
+            let acknowledged = self.keys().entry(key).or_default().last_revision;
+            let (revision, value) = read_key(api, key).await?;
+            self.check_read(key, acknowledged, revision, &value);
             // Resolve unknown outcomes: an update that is not visible now must never take effect later.
             let mut keys = self.keys();
-            let known = keys.entry(key).or_default();
-            if let Some(expected) = known.unknown.remove(&value) {
-                known.steps.insert(expected, (revision, value));
-                known.last = known.last.max(revision);
+            let history = keys.entry(key).or_default();
+            if let Some(expected) = history.unknown.remove(&value) {
+                history.updates.insert(expected, (revision, value));
+                history.last_revision = history.last_revision.max(revision);
             }
-            known.unknown.clear();
+            history.unknown.clear();
         }
         Ok(())
     }
@@ -150,20 +156,20 @@ fn subject(key: u64) -> String {
 }
 
 /// The last revision of a key and its value; 0 if there is none.
-async fn last(api: &mut Api, key: u64) -> Result<(u64, String)> {
-    let answer = api
+async fn read_key(api: &mut Api, key: u64) -> Result<(u64, String)> {
+    let response = api
         .call(
             &format!("STREAM.MSG.GET.{STREAM}"),
             &json!({"last_by_subj": subject(key)}),
         )
         .await?;
-    if answer["error"]["err_code"] == NOTHING_THERE {
+    if response["error"]["err_code"] == NO_MESSAGE_FOUND {
         return Ok((0, String::new()));
     }
-    let Some(revision) = answer["message"]["seq"].as_u64() else {
-        bail!("{answer}")
+    let Some(revision) = response["message"]["seq"].as_u64() else {
+        bail!("{response}")
     };
-    let data = answer["message"]["data"].as_str().unwrap_or_default();
+    let data = response["message"]["data"].as_str().unwrap_or_default();
     let value = data_encoding::BASE64.decode(data.as_bytes()).context("a value")?;
     Ok((revision, String::from_utf8(value)?))
 }

@@ -8,7 +8,7 @@ use mainstem_tests::random::Random;
 use mainstem_tests::wire::Message;
 use serde_json::json;
 
-use crate::findings::{Findings, Wrong};
+use crate::findings::{Findings, Violation};
 use crate::producer::STREAM;
 
 const NAME: &str = "worker";
@@ -19,8 +19,8 @@ pub struct Consumer {
     confirmed: BTreeSet<u64>,
     delivered: BTreeSet<u64>,
     /// Highest ack floor and highest delivered sequence that the broker has reported.
-    floor: u64,
-    reach: u64,
+    ack_floor: u64,
+    last_delivered: u64,
     findings: Findings,
 }
 
@@ -29,8 +29,8 @@ impl Consumer {
         Consumer {
             confirmed: BTreeSet::new(),
             delivered: BTreeSet::new(),
-            floor: 0,
-            reach: 0,
+            ack_floor: 0,
+            last_delivered: 0,
             findings,
         }
     }
@@ -54,46 +54,52 @@ impl Consumer {
             let (messages, _) = api.fetch(STREAM, NAME, request).await?;
             let mut waiting = Vec::new();
             for message in &messages {
-                self.take(message)?;
+                self.record_delivery(message)?;
                 match random.within(0..10) {
-                    0..6 => {
-                        waiting.push((message.delivery(3)?, api.ask(&message.reply, &[], b"+ACK").await?))
-                    }
+                    0..6 => waiting.push((
+                        message.delivery(3)?,
+                        api.send_request(&message.reply, &[], b"+ACK").await?,
+                    )),
                     6 | 7 => api.send(&message.reply, b"+ACK").await?,
                     8 => api.send(&message.reply, b"-NAK").await?,
                     _ => {}
                 }
             }
             for (sequence, reply) in waiting {
-                api.answer(&reply).await?;
+                api.await_response(&reply).await?;
                 self.confirmed.insert(sequence);
             }
-            self.look(api).await?;
+            self.check_positions(api).await?;
         }
     }
 
-    fn take(&mut self, message: &Message) -> Result<()> {
+    fn record_delivery(&mut self, message: &Message) -> Result<()> {
         let sequence = message.delivery(3)?;
         self.delivered.insert(sequence);
         self.findings
-            .check(!self.confirmed.contains(&sequence), Wrong::Twice, || {
+            .check(!self.confirmed.contains(&sequence), Violation::Twice, || {
                 format!("sequence {sequence} is delivered after its acknowledgement was confirmed")
             });
         Ok(())
     }
 
     /// Checks that the ack floor never regresses or exceeds the delivered sequence.
-    pub async fn look(&mut self, api: &mut Api) -> Result<()> {
+    pub async fn check_positions(&mut self, api: &mut Api) -> Result<()> {
         let info = api.consumer_info(STREAM, NAME).await?;
-        let floor = info["ack_floor"]["stream_seq"].as_u64().context("a floor")?;
-        let reach = info["delivered"]["stream_seq"].as_u64().context("a sequence")?;
-        self.findings.check(floor >= self.floor, Wrong::Backwards, || {
-            format!("the floor was {} and is {floor}", self.floor)
-        });
-        self.findings.check(reach >= floor, Wrong::Backwards, || {
-            format!("the floor {floor} is above {reach}")
-        });
-        (self.floor, self.reach) = (self.floor.max(floor), self.reach.max(reach));
+        let ack_floor = info["ack_floor"]["stream_seq"].as_u64().context("a floor")?;
+        let last_delivered = info["delivered"]["stream_seq"].as_u64().context("a sequence")?;
+        self.findings
+            .check(ack_floor >= self.ack_floor, Violation::Backwards, || {
+                format!("the floor was {} and is {ack_floor}", self.ack_floor)
+            });
+        self.findings
+            .check(last_delivered >= ack_floor, Violation::Backwards, || {
+                format!("the floor {ack_floor} is above {last_delivered}")
+            });
+        (self.ack_floor, self.last_delivered) = (
+            self.ack_floor.max(ack_floor),
+            self.last_delivered.max(last_delivered),
+        );
         Ok(())
     }
 
@@ -110,23 +116,23 @@ impl Consumer {
                 .fetch(STREAM, NAME, json!({"batch": 500, "expires": SECOND}))
                 .await?;
             for message in &messages {
-                self.take(message)?;
+                self.record_delivery(message)?;
             }
             for message in &messages {
                 api.send(&message.reply, b"+ACK").await?;
             }
             api.round_trip().await?;
         }
-        self.look(api).await?;
+        self.check_positions(api).await?;
         ensure!(
-            self.floor == last,
+            self.ack_floor == last,
             "after all was acknowledged, the floor is {} of {last}",
-            self.floor
+            self.ack_floor
         );
         let missed = (1..=last)
             .filter(|sequence| !self.delivered.contains(sequence))
             .count();
-        self.findings.check(missed == 0, Wrong::Lost, || {
+        self.findings.check(missed == 0, Violation::Lost, || {
             format!("{missed} messages were never delivered")
         });
         Ok(())

@@ -7,10 +7,10 @@ use anyhow::{Result, ensure};
 use parking_lot::{Mutex, MutexGuard};
 
 /// A run stops after this many violations.
-const MANY: usize = 20;
+const MAX_FINDINGS: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wrong {
+pub enum Violation {
     /// Acknowledged data is missing or altered.
     Lost,
     /// Data is duplicated, or reappeared after removal.
@@ -25,22 +25,22 @@ pub enum Wrong {
 
 /// Violations, shared by all workloads.
 #[derive(Clone, Debug, Default)]
-pub struct Findings(Arc<Mutex<Vec<(Wrong, String)>>>);
+pub struct Findings(Arc<Mutex<Vec<(Violation, String)>>>);
 
 impl Findings {
-    fn all(&self) -> MutexGuard<'_, Vec<(Wrong, String)>> {
+    fn all(&self) -> MutexGuard<'_, Vec<(Violation, String)>> {
         self.0.lock()
     }
 
-    pub fn add(&self, wrong: Wrong, what: String) {
-        println!("{wrong:?}: {what}");
-        self.all().push((wrong, what));
+    pub fn add(&self, violation: Violation, description: String) {
+        println!("{violation:?}: {description}");
+        self.all().push((violation, description));
     }
 
     /// Records a violation unless `condition` holds.
-    pub fn check(&self, holds: bool, wrong: Wrong, what: impl FnOnce() -> String) {
-        if !holds {
-            self.add(wrong, what());
+    pub fn check(&self, condition: bool, violation: Violation, description: impl FnOnce() -> String) {
+        if !condition {
+            self.add(violation, description());
         }
     }
 
@@ -48,23 +48,23 @@ impl Findings {
         self.all().len()
     }
 
-    pub fn are_many(&self) -> bool {
-        self.count() >= MANY
+    pub fn limit_reached(&self) -> bool {
+        self.count() >= MAX_FINDINGS
     }
 
-    fn of(&self, wrong: Wrong) -> usize {
-        self.all().iter().filter(|(kind, _)| *kind == wrong).count()
+    fn count_of(&self, violation: Violation) -> usize {
+        self.all().iter().filter(|(kind, _)| *kind == violation).count()
     }
 }
 
 /// Summary of a run: injected faults, acknowledged operations and violations.
 #[derive(Debug)]
-pub struct Table {
+pub struct RunSummary {
     pub kills: u64,
     pub kills_at_start: u64,
     pub power_failures: u64,
     pub lost_bytes: u64,
-    pub lost_names: u64,
+    pub lost_dir_entries: u64,
     pub published: u64,
     pub updates: u64,
     pub acks: u64,
@@ -73,32 +73,38 @@ pub struct Table {
     pub findings: Findings,
 }
 
-impl Table {
-    pub fn must_be_clean(&self) -> Result<()> {
+impl RunSummary {
+    pub fn ensure_clean(&self) -> Result<()> {
         let all = self.findings.all();
         ensure!(all.is_empty(), "{} findings, the first: {:?}", all.len(), all[0]);
         Ok(())
     }
 }
 
-impl fmt::Display for Table {
+impl fmt::Display for RunSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rows = [
             ("kills", self.kills),
             ("  of them while starting", self.kills_at_start),
             ("  of them with a power failure", self.power_failures),
             ("unsynced bytes taken away", self.lost_bytes),
-            ("unsynced names taken away", self.lost_names),
+            ("unsynced names taken away", self.lost_dir_entries),
             ("publishes acknowledged", self.published),
             ("key updates acknowledged", self.updates),
             ("deliveries' acks confirmed", self.acks),
             ("deletes confirmed", self.deletes),
             ("purges confirmed", self.purges),
-            ("lost", self.findings.of(Wrong::Lost) as u64),
-            ("duplicated", self.findings.of(Wrong::Twice) as u64),
-            ("out of order", self.findings.of(Wrong::Disorder) as u64),
-            ("gone backwards", self.findings.of(Wrong::Backwards) as u64),
-            ("wrongly refused", self.findings.of(Wrong::Refused) as u64),
+            ("lost", self.findings.count_of(Violation::Lost) as u64),
+            ("duplicated", self.findings.count_of(Violation::Twice) as u64),
+            ("out of order", self.findings.count_of(Violation::Disorder) as u64),
+            (
+                "gone backwards",
+                self.findings.count_of(Violation::Backwards) as u64,
+            ),
+            (
+                "wrongly refused",
+                self.findings.count_of(Violation::Refused) as u64,
+            ),
         ];
         for (name, count) in rows {
             writeln!(f, "{name:<34}{count:>12}")?;

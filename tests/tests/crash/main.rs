@@ -4,22 +4,22 @@
 
 mod bucket;
 mod consumer;
+mod crash_loop;
+mod deletions;
 mod findings;
-mod life;
 mod producer;
-mod scrap;
 mod stream;
-mod weak;
+mod weak_durability;
 
 use anyhow::{Context, Result};
-use findings::Table;
-use life::{Fault, Run};
+use crash_loop::{CrashRun, Fault};
+use findings::RunSummary;
 use mainstem_tests::faultfs::Loss;
 
 /// Default number of crashes per test.
-const LOOPS: u64 = 4;
+const DEFAULT_LOOPS: u64 = 4;
 
-fn number(variable: &str, default: u64) -> Result<u64> {
+fn env_number(variable: &str, default: u64) -> Result<u64> {
     match std::env::var(variable) {
         Ok(text) => text.parse().with_context(|| format!("{variable}={text}")),
         Err(_) => Ok(default),
@@ -27,16 +27,16 @@ fn number(variable: &str, default: u64) -> Result<u64> {
 }
 
 /// Runs the workload, cycling through `faults`, then prints and returns the results.
-async fn crash(name: &str, faults: &[Fault]) -> Result<Table> {
-    let seed = number("CRASH_SEED", 1)?;
-    let loops = number("CRASH_LOOPS", LOOPS)?;
-    let mut run = Run::start(seed, faults.iter().any(|fault| *fault != Fault::Kill), false).await?;
-    for turn in 0..loops {
-        let fault = faults[turn as usize % faults.len()];
-        run.live(fault)
+async fn run_crashes(name: &str, faults: &[Fault]) -> Result<RunSummary> {
+    let seed = env_number("CRASH_SEED", 1)?;
+    let loops = env_number("CRASH_LOOPS", DEFAULT_LOOPS)?;
+    let mut run = CrashRun::start(seed, faults.iter().any(|fault| *fault != Fault::Kill), false).await?;
+    for round in 0..loops {
+        let fault = faults[round as usize % faults.len()];
+        run.run_cycle(fault)
             .await
-            .with_context(|| format!("{name}: crash {turn} of seed {seed}"))?;
-        if run.findings.are_many() {
+            .with_context(|| format!("{name}: crash {round} of seed {seed}"))?;
+        if run.findings.limit_reached() {
             break;
         }
     }
@@ -47,21 +47,21 @@ async fn crash(name: &str, faults: &[Fault]) -> Result<Table> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_processes_lose_nothing() -> Result<()> {
-    crash("kill -9", &[Fault::Kill]).await?.must_be_clean()
+    run_crashes("kill -9", &[Fault::Kill]).await?.ensure_clean()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn power_failures_lose_nothing() -> Result<()> {
     let faults = [Fault::Power(Loss::Everything), Fault::Power(Loss::Some)];
-    crash("power failure", &faults).await?.must_be_clean()
+    run_crashes("power failure", &faults).await?.ensure_clean()
 }
 
 /// Validates the checks themselves: they must detect a disk that acknowledges fsync without persisting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_lies_is_caught() -> Result<()> {
-    let mut run = Run::start(1, true, true).await?;
+async fn disk_that_ignores_fsync_is_detected() -> Result<()> {
+    let mut run = CrashRun::start(1, true, true).await?;
     for _ in 0..3 {
-        if let Err(error) = run.live(Fault::Power(Loss::Everything)).await {
+        if let Err(error) = run.run_cycle(Fault::Power(Loss::Everything)).await {
             println!("the broker says: {error:#}");
             return Ok(());
         }

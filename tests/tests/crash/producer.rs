@@ -7,7 +7,7 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::random::Random;
 use serde_json::{Value, json};
 
-use crate::findings::{Findings, Wrong};
+use crate::findings::{Findings, Violation};
 use crate::stream;
 
 pub const STREAM: &str = "log";
@@ -67,10 +67,12 @@ impl Producer {
                 waiting.push_back((n, self.send(api, n, random).await?));
             }
             let (n, reply) = waiting.pop_front().context("something waits")?;
-            let answer: Value = serde_json::from_slice(&api.answer(&reply).await?.payload)?;
-            let Some(sequence) = stream::stored(&answer) else {
-                self.findings
-                    .add(Wrong::Refused, format!("publish {n} of {}: {answer}", self.id));
+            let response: Value = serde_json::from_slice(&api.await_response(&reply).await?.payload)?;
+            let Some(sequence) = stream::acked_sequence(&response) else {
+                self.findings.add(
+                    Violation::Refused,
+                    format!("publish {n} of {}: {response}", self.id),
+                );
                 continue;
             };
             self.unknown.remove(&n);
@@ -88,7 +90,7 @@ impl Producer {
             &[]
         };
         let payload = format!("{} {n} {filler}", self.id);
-        api.ask(&format!("{STREAM}.{}", self.id), headers, payload.as_bytes())
+        api.send_request(&format!("{STREAM}.{}", self.id), headers, payload.as_bytes())
             .await
     }
 
@@ -98,23 +100,23 @@ impl Producer {
         let mut by_number = BTreeMap::new();
         let mut last = 0;
         for (sequence, n) in found {
-            let twice = by_number.insert(*n, *sequence).is_some();
-            findings.check(!twice, Wrong::Twice, || {
+            let is_duplicate = by_number.insert(*n, *sequence).is_some();
+            findings.check(!is_duplicate, Violation::Twice, || {
                 format!("{n} of producer {id}, again at {sequence}")
             });
             // A resent message can land after later ones that were stored before the crash, so order is checked only without
             // retries.
             if !self.retries {
-                findings.check(*n > last || twice, Wrong::Disorder, || {
+                findings.check(*n > last || is_duplicate, Violation::Disorder, || {
                     format!("{n} of producer {id} after {last}")
                 });
             }
             last = *n;
         }
         for (n, sequence) in &self.acknowledged {
-            let there = by_number.get(n);
-            findings.check(there == Some(sequence), Wrong::Lost, || {
-                format!("{n} of producer {id}, acknowledged at {sequence}, is at {there:?}")
+            let stored_at = by_number.get(n);
+            findings.check(stored_at == Some(sequence), Violation::Lost, || {
+                format!("{n} of producer {id}, acknowledged at {sequence}, is at {stored_at:?}")
             });
         }
     }
@@ -122,23 +124,32 @@ impl Producer {
 
 /// Messages read from the stream so far, as `(producer, n)` at index `sequence - 1`.
 #[derive(Default)]
-pub struct Contents {
+pub struct StreamContents {
     found: Vec<(usize, u64)>,
 }
 
-impl Contents {
+impl StreamContents {
     /// Reads the new messages, or the whole stream if `from_start`, and checks them.
-    pub async fn check(&mut self, api: &mut Api, producers: &mut [&mut Producer], all: bool) -> Result<()> {
+    pub async fn check(
+        &mut self,
+        api: &mut Api,
+        producers: &mut [&mut Producer],
+        from_start: bool,
+    ) -> Result<()> {
         let findings = producers[0].findings.clone();
-        let from = if all { 1 } else { self.found.len() as u64 + 1 };
+        let from = if from_start {
+            1
+        } else {
+            self.found.len() as u64 + 1
+        };
         let state = api.state(STREAM).await?;
         let last = state["last_seq"].as_u64().unwrap_or(0);
-        findings.check(last >= self.found.len() as u64, Wrong::Lost, || {
+        findings.check(last >= self.found.len() as u64, Violation::Lost, || {
             format!("the stream ends at {last}, and had {} before", self.found.len())
         });
         let read = stream::read(api, STREAM, from).await?;
         for (at, (sequence, payload)) in (from..).zip(&read) {
-            findings.check(at == *sequence, Wrong::Lost, || {
+            findings.check(at == *sequence, Violation::Lost, || {
                 format!("sequence {at}: the next is {sequence}")
             });
             let mut words = payload.split(' ');
@@ -148,13 +159,13 @@ impl Contents {
                 word().context("a number")?,
             );
             match self.found.get(*sequence as usize - 1) {
-                Some(before) => findings.check(*before == message, Wrong::Lost, || {
+                Some(before) => findings.check(*before == message, Violation::Lost, || {
                     format!("sequence {sequence} was {before:?} and is {message:?}")
                 }),
                 None => self.found.push(message),
             }
         }
-        findings.check(last == self.found.len() as u64, Wrong::Lost, || {
+        findings.check(last == self.found.len() as u64, Violation::Lost, || {
             format!("{} messages are read of {last}", self.found.len())
         });
         for producer in producers {

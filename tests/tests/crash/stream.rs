@@ -16,19 +16,19 @@ pub async fn read(api: &mut Api, stream: &str, from: u64) -> Result<BTreeMap<u64
         "ack_policy": "none", "deliver_policy": "by_start_sequence", "opt_start_seq": from.max(1), "mem_storage": true,
     });
     let created = api.consumer(stream, &name, config).await?;
-    let mut left = created["num_pending"]
+    let mut remaining = created["num_pending"]
         .as_u64()
         .context("how much there is to read")?;
     let mut all = BTreeMap::new();
     let mut last = 0;
-    while left > 0 {
-        let batch = left.min(BATCH);
+    while remaining > 0 {
+        let batch = remaining.min(BATCH);
         let (messages, status) = api
             .fetch(stream, &name, json!({"batch": batch, "expires": 10 * SECOND}))
             .await?;
         ensure!(
             status == 200,
-            "status {status} with {left} left to read of {stream}"
+            "status {status} with {remaining} left to read of {stream}"
         );
         for message in &messages {
             let sequence = message.delivery(3)?;
@@ -39,17 +39,17 @@ pub async fn read(api: &mut Api, stream: &str, from: u64) -> Result<BTreeMap<u64
             last = sequence;
             all.insert(sequence, message.text());
         }
-        left -= batch;
+        remaining -= batch;
     }
-    api.done(&format!("CONSUMER.DELETE.{stream}.{name}"), &json!(null))
+    api.call_ok(&format!("CONSUMER.DELETE.{stream}.{name}"), &json!(null))
         .await?;
     Ok(all)
 }
 
 /// Returns the sequence in a PubAck, or `None` for an error response, whose `seq` is 0.
-pub fn stored(answer: &Value) -> Option<u64> {
-    if answer["error"].is_null() {
-        answer["seq"].as_u64()
+pub fn acked_sequence(ack: &Value) -> Option<u64> {
+    if ack["error"].is_null() {
+        ack["seq"].as_u64()
     } else {
         None
     }

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use anyhow::{Result, anyhow, ensure};
 use mainstem_tests::cluster::free_ports;
 use mainstem_tests::protocols::{Endpoint, Nats, Protocol, retry};
-use mainstem_tests::server::{Launch, PATIENCE, Server, Signal};
+use mainstem_tests::server::{Launch, Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::{binaries, watch, wire};
 use serde_json::{Value, json};
 
@@ -37,7 +37,7 @@ impl Brokers {
                 .args(["serve", "--config", "mainstem.yaml", "--admin-port", "0"])
                 .arg(format!("--http-port={}", gateways[number]))
                 .args(["--server-name", &format!("n{number}")]);
-            std::fs::write(launch.folder().join("mainstem.yaml"), config.to_string())?;
+            std::fs::write(launch.dir().join("mainstem.yaml"), config.to_string())?;
             for (name, port) in Protocol::ALL.map(Protocol::name).iter().zip(&ports) {
                 launch = launch.args([
                     format!("--{name}-host=127.0.0.1"),
@@ -51,7 +51,7 @@ impl Brokers {
             nodes.push((launch.start()?, addresses));
         }
         let brokers = Self { nodes, gateways };
-        retry(PATIENCE, || {
+        retry(WAIT_TIMEOUT, || {
             Nats::connect(&brokers.endpoint(0, ADMIN))?.create_stream("ready", json!({}))
         })?;
         brokers.await_ready()?;
@@ -65,7 +65,7 @@ impl Brokers {
             user: user.to_owned(),
             gateway: None,
             replicas: self.nodes.len(),
-            timeout: wire::PATIENCE,
+            timeout: wire::WAIT_TIMEOUT,
         }
     }
 
@@ -79,7 +79,7 @@ impl Brokers {
 
     pub fn await_ready(&self) -> Result<()> {
         for (server, _) in &self.nodes {
-            retry(PATIENCE, || {
+            retry(WAIT_TIMEOUT, || {
                 watch::text(server, "/readyz").and_then(|_| watch::text(server, "/healthz"))
             })?;
         }
@@ -100,9 +100,9 @@ impl Brokers {
     pub fn reload(&self, config: &Value) -> Result<()> {
         for (server, _) in &self.nodes {
             let start = server.log().len();
-            std::fs::write(server.folder().join("mainstem.yaml"), config.to_string())?;
+            std::fs::write(server.dir().join("mainstem.yaml"), config.to_string())?;
             server.signal(Signal::HUP)?;
-            retry(PATIENCE, || {
+            retry(WAIT_TIMEOUT, || {
                 let log = &server.log()[start..];
                 ensure!(log.contains("Reloaded server configuration"), "no reload: {log}");
                 Ok(())

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use mainstem_tests::protocols::{Client, Message, Mqtt, Nats, retry};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::json;
 
 use crate::brokers::{ADMIN, Brokers, user};
@@ -45,13 +45,13 @@ fn a_share_keeps_its_parent_topic_only_for_a_permitted_member() -> Result<()> {
     }
     assert_eq!(member.receive()?.body, "b.x");
     let mut operator = Nats::connect(&admin)?;
-    retry(2 * PATIENCE, || {
+    retry(2 * WAIT_TIMEOUT, || {
         let info = operator.call("STREAM.INFO.$MQTT_msgs", &json!({}))?;
         ensure!(info["state"]["messages"] == 1, "{info}");
         Ok(())
     })?;
     member.disconnect()?;
     let mut resumed = Mqtt::session(&admin, "offline")?;
-    assert_eq!(retry(PATIENCE, || resumed.receive())?.body, "a");
+    assert_eq!(retry(WAIT_TIMEOUT, || resumed.receive())?.body, "a");
     Ok(())
 }

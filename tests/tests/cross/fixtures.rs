@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Amqp, Client, Message, Nats, Property, Protocol, retry};
-use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use mainstem_tests::{binaries, watch};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -43,9 +43,9 @@ impl Setup {
     }
 
     /// Waits until the payloads in a topic or stream are exactly the `expected` numbers.
-    fn expect(&self, node: usize, topic: &str, expected: impl IntoIterator<Item = u64>) -> Result<()> {
+    fn await_numbers(&self, node: usize, topic: &str, expected: impl IntoIterator<Item = u64>) -> Result<()> {
         let expected = Vec::from_iter(expected);
-        retry(PATIENCE, || {
+        retry(WAIT_TIMEOUT, || {
             let lines = self.run(node, ADMIN, &format!("topic consume {topic} --no-follow"))?;
             let found: Vec<u64> = lines
                 .lines()
@@ -61,7 +61,7 @@ impl Setup {
     }
 
     fn await_metric(&self, sample: &str) -> Result<()> {
-        retry(PATIENCE, || {
+        retry(WAIT_TIMEOUT, || {
             watch::text(self.brokers.server(0), "/metrics")?
                 .lines()
                 .any(|line| line.ends_with(sample))
@@ -194,7 +194,7 @@ fn files_are_reloaded_and_a_restart_repeats_nothing() -> Result<()> {
         )
     };
     let mut setup = Setup::start(1, None, &version(1))?;
-    setup.expect(0, "t", [1])?;
+    setup.await_numbers(0, "t", [1])?;
     setup.write("mesages: []")?;
     setup
         .brokers
@@ -215,13 +215,13 @@ fn files_are_reloaded_and_a_restart_repeats_nothing() -> Result<()> {
         .await_log("messages[0].body: the template was stopped")?;
     assert_eq!(setup.run(0, ADMIN, "pub --request version ?")?, "1\n");
     setup.write(&version(2))?;
-    setup.expect(0, "t", [1, 2])?;
+    setup.await_numbers(0, "t", [1, 2])?;
     setup.brokers.crash()?;
-    retry(PATIENCE, || setup.run(0, ADMIN, "pub --request version ?"))?;
+    retry(WAIT_TIMEOUT, || setup.run(0, ADMIN, "pub --request version ?"))?;
     setup.write(&version(3))?;
-    setup.expect(0, "t", [1, 2, 3])?;
+    setup.await_numbers(0, "t", [1, 2, 3])?;
     std::fs::remove_file(setup.directory.path().join("a.yaml"))?;
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         setup
             .run(0, ADMIN, "pub --request version ?")
             .err()
@@ -254,10 +254,10 @@ fn a_cluster_runs_a_file_once_and_fails_over() -> Result<()> {
             .log()
             .contains("fixture runs on this node")
     };
-    let first = retry(PATIENCE, || (0..3).find(has_run).context("no node runs it"))?;
+    let first = retry(WAIT_TIMEOUT, || (0..3).find(has_run).context("no node runs it"))?;
     setup.brokers.server(first).signal(Signal::KILL)?;
 
-    let second = retry(PATIENCE, || {
+    let second = retry(WAIT_TIMEOUT, || {
         (0..3)
             .filter(has_run)
             .find(|node| *node != first)
@@ -267,7 +267,7 @@ fn a_cluster_runs_a_file_once_and_fails_over() -> Result<()> {
     setup.run(second, ADMIN, "pub --request ping ?")?;
     Protocol::ALL
         .iter()
-        .try_for_each(|protocol| setup.expect(second, protocol.name(), 1..=MESSAGES))
+        .try_for_each(|protocol| setup.await_numbers(second, protocol.name(), 1..=MESSAGES))
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn fixtures_and_commands_have_only_their_users_permissions() -> Result<()> {
     let setup = Setup::start(1, Some(GUEST), "streams: [{ name: S, subjects: secret }]
 queues: [{ name: secret }]
 messages: [{ nats: secret }, { mqtt: secret }, { amqp: amq.topic, key: secret }, { stomp: /topic/secret }, { kafka: secret }, { kafka: open.t, body: 1 }]")?;
-    setup.expect(0, "open.t", [1])?;
+    setup.await_numbers(0, "open.t", [1])?;
     setup.await_metric(r#"{file="a.yaml",result="failed"} 5"#)?;
     assert!(!setup.run(0, ADMIN, "stream ls --json")?.contains("secret"));
 
@@ -293,7 +293,7 @@ messages: [{ nats: secret }, { mqtt: secret }, { amqp: amq.topic, key: secret },
     }
     setup.run(0, ADMIN, "topic edit open.t --config mainstem.from=open.in")?;
     setup.run(0, GUEST, "pub open.in 2")?;
-    setup.expect(0, "open.t", [1, 2])?;
+    setup.await_numbers(0, "open.t", [1, 2])?;
     setup.run(0, ADMIN, "topic rm open.t -f")?;
     assert_eq!(setup.run(0, GUEST, "topic ls --json")?, "[]\n");
     Ok(())

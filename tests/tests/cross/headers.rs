@@ -141,13 +141,13 @@ fn the_puback_inbox_is_not_a_reply_address() -> Result<()> {
 /// Checks that a responder can send exactly one response. AMQP and STOMP responders read from a queue, the others from a topic.
 fn respond_once(brokers: &Brokers, from: Protocol, to: Protocol) -> Result<()> {
     let name = format!("{from}-to-{to}");
-    let (here, there) = (brokers.endpoint(0, ADMIN), brokers.endpoint(1, ADMIN));
+    let (requester_node, responder_node) = (brokers.endpoint(0, ADMIN), brokers.endpoint(1, ADMIN));
     let (service, uses_queue) = (
         brokers.endpoint(1, SERVICE),
         matches!(to, Protocol::Amqp | Protocol::Stomp),
     );
     if uses_queue {
-        Amqp::connect(&here)?.declare_queue(&name, &[])?;
+        Amqp::connect(&requester_node)?.declare_queue(&name, &[])?;
     }
     let mut responder = service.connect(to)?;
     match to {
@@ -159,9 +159,9 @@ fn respond_once(brokers: &Brokers, from: Protocol, to: Protocol) -> Result<()> {
         }
         _ => responder.subscribe(&name)?,
     }
-    let mut requester = here.connect(from)?;
+    let mut requester = requester_node.connect(from)?;
     let inbox = requester.inbox()?;
-    there.propagate_interest(&here)?;
+    responder_node.propagate_interest(&requester_node)?;
     let id = if matches!(from, Protocol::Mqtt | Protocol::Amqp) {
         &b"\0\xff%20"[..]
     } else {
@@ -183,7 +183,7 @@ fn respond_once(brokers: &Brokers, from: Protocol, to: Protocol) -> Result<()> {
         .get(&Property::CorrelationId)
         .context("no correlation ID")?;
     let response = Message::new("response").with(Property::CorrelationId, echo);
-    here.propagate_interest(&there)?;
+    requester_node.propagate_interest(&responder_node)?;
     responder.send(&address, &response)?;
     let got = requester.receive().context("response")?;
     ensure!(

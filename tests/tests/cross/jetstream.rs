@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use mainstem_tests::protocols::{Amqp, Client, Message, Nats, Property, retry};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 
 use crate::brokers::{ADMIN, Brokers, user};
@@ -44,7 +44,7 @@ fn a_push_consumer_pauses_while_its_owner_is_denied() -> Result<()> {
     }
     brokers.reload(&config(Some(json!({"publish": {"deny": ["out"]}}))))?;
     admin.store("s.x", &Message::new("held"))?;
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         let logs: String = (0..3).map(|node| brokers.server(node).log()).collect();
         ensure!(
             logs.matches("push consumer paused").count() >= names.len(),
@@ -222,7 +222,7 @@ fn waiting_pulls_are_authorized_again_after_a_reload() -> Result<()> {
             )?;
             apps.push(app);
         }
-        retry(PATIENCE, || {
+        retry(WAIT_TIMEOUT, || {
             let info = admin.call("CONSUMER.INFO.s.c", &json!({}))?;
             ensure!(info["num_waiting"] == 3, "{info}");
             Ok(())
@@ -248,7 +248,7 @@ fn a_denied_member_cannot_use_up_the_messages_of_a_deliver_group() -> Result<()>
         )?;
         let mut app = connect(&brokers, node, "app")?;
         app.join(name, "g")?;
-        retry(PATIENCE, || {
+        retry(WAIT_TIMEOUT, || {
             let logs: String = (0..3).map(|node| brokers.server(node).log()).collect();
             ensure!(logs.matches("push consumer paused").count() > node, "{logs}");
             Ok(())

@@ -15,7 +15,7 @@ const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
 /// Selects which side of a cell goes through the HTTP gateway.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Http {
+enum HttpSide {
     Neither,
     Writer,
     Reader,
@@ -38,7 +38,7 @@ impl Cell {
     fn all(
         brokers: &Brokers,
         aspect: &str,
-        http: &[Http],
+        http: &[HttpSide],
         writers: &[Protocol],
         readers: &[Protocol],
     ) -> Vec<Self> {
@@ -49,15 +49,15 @@ impl Cell {
         let pairs = pairs.filter(|pair| {
             !matches!(
                 pair,
-                (Protocol::Kafka, _, Http::Writer) | (_, Protocol::Kafka, Http::Reader)
+                (Protocol::Kafka, _, HttpSide::Writer) | (_, Protocol::Kafka, HttpSide::Reader)
             )
         });
         let cells = pairs.enumerate().map(|(number, (writer, reader, http))| {
             let via = |side| if http == side { "HTTP-" } else { "" };
             let name = format!(
                 "{aspect}-{}{writer}-to-{}{reader}",
-                via(Http::Writer),
-                via(Http::Reader)
+                via(HttpSide::Writer),
+                via(HttpSide::Reader)
             );
             let endpoint = |node, side| Endpoint {
                 gateway: (http == side).then(|| brokers.gateway_address(node)),
@@ -66,8 +66,8 @@ impl Cell {
             Self {
                 writer,
                 reader,
-                writer_node: endpoint(number, Http::Writer),
-                reader_node: endpoint(number + 1, Http::Reader),
+                writer_node: endpoint(number, HttpSide::Writer),
+                reader_node: endpoint(number + 1, HttpSide::Reader),
                 third_node: brokers.endpoint(number + 2, ADMIN),
                 durable: format!("{name}-reader"),
                 subject: format!("{name}.{KEY}"),
@@ -294,7 +294,7 @@ fn run(cells: &[Cell], check: fn(&Cell) -> Result<()>) -> Vec<(String, Result<()
         .collect()
 }
 
-fn all_pairs_work(nodes: usize, http: &[Http]) -> Result<()> {
+fn all_pairs_work(nodes: usize, http: &[HttpSide]) -> Result<()> {
     let mut brokers = Brokers::start(nodes, &json!({"auth": {"users": [user(ADMIN)]}}))?;
     let pairs = |aspect| Cell::all(&brokers, aspect, http, &Protocol::ALL, &Protocol::ALL);
     let mut results = run(&pairs("live"), live);
@@ -327,20 +327,20 @@ fn all_pairs_work(nodes: usize, http: &[Http]) -> Result<()> {
 
 #[test]
 fn all_pairs_work_on_one_node() -> Result<()> {
-    all_pairs_work(1, &[Http::Neither])
+    all_pairs_work(1, &[HttpSide::Neither])
 }
 
 #[test]
 fn all_pairs_work_on_three_nodes() -> Result<()> {
-    all_pairs_work(3, &[Http::Neither])
+    all_pairs_work(3, &[HttpSide::Neither])
 }
 
 #[test]
 fn all_pairs_work_over_http_on_one_node() -> Result<()> {
-    all_pairs_work(1, &[Http::Writer, Http::Reader])
+    all_pairs_work(1, &[HttpSide::Writer, HttpSide::Reader])
 }
 
 #[test]
 fn all_pairs_work_over_http_on_three_nodes() -> Result<()> {
-    all_pairs_work(3, &[Http::Writer, Http::Reader])
+    all_pairs_work(3, &[HttpSide::Writer, HttpSide::Reader])
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use mainstem_tests::protocols::{Client, Message, Nats, Protocol, retry};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::json;
 
 use crate::brokers::{ADMIN, Brokers, user};
@@ -106,7 +106,7 @@ fn the_permissions_of_the_owner_hold_after_a_reload() -> Result<()> {
     }
 
     brokers.reload(&config(None))?;
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         admin.store("s.secret", &Message::new("restored"))?;
         ensure!(reader.receive()?.subject == "out.renamed", "still suspended");
         Ok(())

@@ -8,7 +8,7 @@ use mainstem_tests::mqtt::{Login, Publish, Version};
 use mainstem_tests::protocols::{
     Amqp, Client, Endpoint, Message, Mqtt, Nats, Property, Protocol, Stomp, retry,
 };
-use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use mainstem_tests::watch;
 use serde_json::json;
 
@@ -70,7 +70,7 @@ async fn raw_amqp(node: &Endpoint) -> Result<amqp::Client> {
 }
 
 #[test]
-fn a_jetstream_publish_goes_on_once_and_only_if_its_stream_has_it() -> Result<()> {
+fn jetstream_publish_is_routed_once_and_only_if_stored() -> Result<()> {
     let (mut brokers, node) = start(1)?;
     let message = Message::new("retried").with_header("Nats-Msg-Id", "1");
     let mut nats = Nats::connect(&node)?;
@@ -90,12 +90,12 @@ fn a_jetstream_publish_goes_on_once_and_only_if_its_stream_has_it() -> Result<()
         .is_err()
     );
     brokers.crash()?;
-    retry(PATIENCE, || Nats::connect(&node)?.store(SUBJECT, &message))?;
+    retry(WAIT_TIMEOUT, || Nats::connect(&node)?.store(SUBJECT, &message))?;
     expect_everywhere(&node, &["retried"])
 }
 
 #[test]
-fn an_atomic_batch_goes_on_only_after_its_commit() -> Result<()> {
+fn atomic_batch_is_routed_only_after_commit() -> Result<()> {
     let (_brokers, node) = start(1)?;
     let mut nats = Nats::connect(&node)?;
     nats.create_stream("orders", json!({"allow_atomic": true}))?;
@@ -155,7 +155,7 @@ fn a_resent_qos_2_publish_reaches_each_destination_once() -> Result<()> {
     create_destinations(&node)?;
     let send = |dup| {
         block_on(async {
-            let login = Login::v5("sensor").keeping_for(3600).user(ADMIN, ADMIN);
+            let login = Login::v5("sensor").persistent_for(3600).user(ADMIN, ADMIN);
             let mut wire = login.connect(address(&node, Protocol::Mqtt)).await?;
             let publish = Publish {
                 packet_id: 1,
@@ -168,7 +168,7 @@ fn a_resent_qos_2_publish_reaches_each_destination_once() -> Result<()> {
     };
     assert_eq!(send(false)?, 0);
     brokers.crash()?;
-    assert_eq!(retry(PATIENCE, || send(true))?, 0);
+    assert_eq!(retry(WAIT_TIMEOUT, || send(true))?, 0);
     expect_everywhere(&node, &["once"])
 }
 
@@ -272,7 +272,7 @@ fn a_full_destination_refuses_every_publisher() -> Result<()> {
             .encode(Version::V3_1_1),
         )
         .await?;
-        old.end().await.map(drop)
+        old.await_close().await.map(drop)
     })
 }
 
@@ -322,9 +322,10 @@ fn transactions_publish_only_when_committed() -> Result<()> {
     block_on(async {
         let mut amqp = raw_amqp(&node).await?;
         amqp.begin().await?;
-        amqp.publish_by("amq.topic", SUBJECT, "amqp").await?;
+        amqp.publish_to_exchange("amq.topic", SUBJECT, "amqp").await?;
         amqp.commit().await?;
-        amqp.publish_by("amq.topic", SUBJECT, "uncommitted").await?;
+        amqp.publish_to_exchange("amq.topic", SUBJECT, "uncommitted")
+            .await?;
         amqp.declare("barrier").await
     })?;
     let mut stomp = Stomp::connect(&node)?;
@@ -365,7 +366,7 @@ fn mandatory_counts_a_session_only_if_its_filter_matches() -> Result<()> {
             let mut amqp = raw_amqp(&node).await?;
             amqp.confirm().await?;
             amqp.mandatory = true;
-            amqp.publish_by("amq.topic", key, "").await?;
+            amqp.publish_to_exchange("amq.topic", key, "").await?;
             Ok(amqp.next().await? == Event::Returned)
         })
     };
@@ -393,7 +394,7 @@ fn a_route_without_a_consumer_is_no_responder() -> Result<()> {
 }
 
 #[test]
-fn only_nats_messages_instruct_a_stream() -> Result<()> {
+fn streams_honor_control_headers_only_from_nats() -> Result<()> {
     let (_brokers, node) = start(1)?;
     node.connect(Protocol::Nats)?.create_durable("reader", FILTER)?;
     let mut inbox = Nats::connect(&node)?;
@@ -415,32 +416,32 @@ fn only_nats_messages_instruct_a_stream() -> Result<()> {
 #[test]
 fn a_paused_node_neither_stops_publishing_nor_misses_the_first_routes() -> Result<()> {
     let (brokers, mut node) = start(3)?;
-    node.timeout = PATIENCE;
+    node.timeout = WAIT_TIMEOUT;
     let mut late = Stomp::connect(&Endpoint {
-        timeout: PATIENCE,
+        timeout: WAIT_TIMEOUT,
         ..brokers.endpoint(2, ADMIN)
     })?;
     late.store("other", &Message::default())?;
     brokers.server(2).pause()?;
     let create = |reader: &Protocol| {
-        retry(PATIENCE, || {
+        retry(WAIT_TIMEOUT, || {
             node.connect(*reader)?.create_durable(reader.name(), FILTER)
         })
     };
     in_parallel(&READERS, create)
         .into_iter()
         .collect::<Result<()>>()?;
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         Mqtt::connect(&node)?.store(SUBJECT, &Message::new("during"))
     })?;
     brokers.server(2).signal(Signal::CONT)?;
     // The node may refuse publishes while it catches up, but must not acknowledge one using its stale routing table.
     let after = late.store(SUBJECT, &Message::new("after")).ok().map(|()| "after");
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         Stomp::connect(&node)?.store(SUBJECT, &Message::new("end"))
     })?;
     for reader in READERS {
-        let bodies = drain(&mut *retry(PATIENCE, || {
+        let bodies = drain(&mut *retry(WAIT_TIMEOUT, || {
             node.resume(reader, reader.name(), FILTER)
         })?)?;
         for body in after.into_iter().chain(["during"]) {

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use mainstem_tests::protocols::{Client, Message, Nats, Protocol, retry};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 
 use crate::brokers::{ADMIN, Brokers};
@@ -49,7 +49,7 @@ fn permissions_hold_for_target_source_and_cancellation() -> Result<()> {
         "s.new",
         &schedule(PAST, "s.open").with_header("Nats-Schedule-Source", "s.public"),
     )?;
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         let found = subjects(&mut admin)?;
         ensure!(found == json!({"s.old": 1, "s.open": 1}), "{found}");
         Ok(())
@@ -77,7 +77,7 @@ fn every_protocol_sets_a_ttl_but_only_nats_schedules() -> Result<()> {
         )?;
         client.store("in.brief", &Message::new("x").with_header("Nats-TTL", "1s"))?;
     }
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         let found = subjects(&mut admin)?;
         ensure!(
             found == json!({"in.fired": 1, "in.text": Protocol::LIVE.len() - 1}),

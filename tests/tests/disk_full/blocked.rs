@@ -8,13 +8,13 @@ use mainstem_tests::server::Launch;
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-async fn a_publisher_is_told_to_wait() -> Result<()> {
+async fn publisher_is_blocked_until_space_is_free() -> Result<()> {
     let launch = Launch::serve(&binaries::broker()?, "")?;
-    let mount = Mount::new(launch.folder(), 700)?;
-    let folder = launch.folder().join("store");
+    let mount = Mount::new(launch.dir(), 700)?;
+    let data_dir = launch.dir().join("store");
     let server = launch
         .args(["--amqp-port", "0", "--data-dir"])
-        .arg(folder)
+        .arg(data_dir)
         .start()?;
     let mut publisher = Client::connect(address(&server)?).await?;
     publisher.declare("q").await?;

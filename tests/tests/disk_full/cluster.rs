@@ -9,12 +9,12 @@ use mainstem_tests::random::Random;
 use serde_json::json;
 
 /// Payload size: four messages per MiB.
-const BYTES: usize = 256 << 10;
+const PAYLOAD_BYTES: usize = 256 << 10;
 
 /// Creates stream `s`. Returns a client connected to its leader, and the indexes of its followers.
 async fn create(cluster: &Cluster, max_msgs: i64) -> Result<(Api, [usize; 2])> {
     cluster.create_stream(0, "s", bulk::config(3, max_msgs)).await?;
-    let [leader, followers @ ..] = cluster.await_settled("s").await?;
+    let [leader, followers @ ..] = cluster.await_preferred_leader("s").await?;
     Ok((Api::open(cluster.node(leader)).await?, followers))
 }
 
@@ -40,7 +40,7 @@ async fn a_node_that_is_down_does_not_fill_the_other_disks() -> Result<()> {
     Cluster::run_on_disks(64, async |cluster, _| {
         let (mut api, [down, _]) = create(cluster, 16).await?;
         cluster.kill(down)?;
-        let last = bulk::store(&mut api, "s", 3 * 64 * 4, BYTES).await?;
+        let last = bulk::store(&mut api, "s", 3 * 64 * 4, PAYLOAD_BYTES).await?;
         cluster.start_again(down)?;
         await_recovery(cluster, last).await
     })
@@ -53,10 +53,10 @@ async fn one_full_follower_is_left_behind_and_recovers_after_a_purge() -> Result
     Cluster::run_on_disks(256, async |cluster, disks| {
         let (mut api, [small, _]) = create(cluster, -1).await?;
         disks[small].shrink(32 << 20)?;
-        bulk::store(&mut api, "s", 80 * 4, BYTES).await?;
+        bulk::store(&mut api, "s", 80 * 4, PAYLOAD_BYTES).await?;
         cluster.node(small).await_log("the disk is full")?;
-        api.done("STREAM.PURGE.s", &json!({})).await?;
-        await_recovery(cluster, bulk::store(&mut api, "s", 1, BYTES).await?).await
+        api.call_ok("STREAM.PURGE.s", &json!({})).await?;
+        await_recovery(cluster, bulk::store(&mut api, "s", 1, PAYLOAD_BYTES).await?).await
     })
     .await
 }
@@ -69,7 +69,7 @@ async fn two_full_followers_refuse_publishes_and_commit_a_purge() -> Result<()> 
         for node in followers {
             disks[node].shrink(32 << 20)?;
         }
-        let payload = Random::new(1).bytes(BYTES);
+        let payload = Random::new(1).bytes(PAYLOAD_BYTES);
         for count in 0.. {
             let ack = api.put("s.a", &[], &payload).await?;
             if ack["error"]["err_code"] == 10023 && count > 0 {
@@ -77,25 +77,25 @@ async fn two_full_followers_refuse_publishes_and_commit_a_purge() -> Result<()> 
             }
             ensure!(ack["error"].is_null() && count < 80 * 4, "message {count}: {ack}");
         }
-        api.done("STREAM.PURGE.s", &json!({})).await?;
-        await_recovery(cluster, bulk::store(&mut api, "s", 16 * 4, BYTES).await?).await
+        api.call_ok("STREAM.PURGE.s", &json!({})).await?;
+        await_recovery(cluster, bulk::store(&mut api, "s", 16 * 4, PAYLOAD_BYTES).await?).await
     })
     .await
 }
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-async fn a_returning_node_discards_what_leaves_no_room_for_its_snapshot() -> Result<()> {
+async fn returning_node_discards_its_stale_replica_to_fit_a_snapshot() -> Result<()> {
     Cluster::run_on_disks(128, async |cluster, _| {
         let (mut api, [down, other]) = create(cluster, 70 * 4).await?;
-        await_recovery(cluster, bulk::store(&mut api, "s", 70 * 4, BYTES).await?).await?;
+        await_recovery(cluster, bulk::store(&mut api, "s", 70 * 4, PAYLOAD_BYTES).await?).await?;
         cluster.kill(down)?;
-        let last = bulk::store(&mut api, "s", 120 * 4, BYTES).await?;
+        let last = bulk::store(&mut api, "s", 120 * 4, PAYLOAD_BYTES).await?;
         cluster.start_again(down)?;
         cluster.node(down).await_log("discarding an outdated replica")?;
         await_recovery(cluster, last).await?;
         cluster.kill(other)?;
-        let last = bulk::store(&mut api, "s", 1, BYTES).await?;
+        let last = bulk::store(&mut api, "s", 1, PAYLOAD_BYTES).await?;
         last.await_at(cluster.node(down).nats_address()?).await
     })
     .await
@@ -109,15 +109,15 @@ async fn three_full_nodes_keep_their_reserve_and_recover_after_a_purge() -> Resu
         for disk in disks.iter() {
             disk.shrink(96 << 20)?;
         }
-        let payload = Random::new(1).bytes(2 * BYTES);
+        let payload = Random::new(1).bytes(2 * PAYLOAD_BYTES);
         for _ in 0..2 {
             let mut refused = 0;
             for _ in 0..600 {
                 refused += usize::from(api.put("s.a", &[], &payload).await?["error"]["err_code"] == 10023);
             }
             ensure!((300..600).contains(&refused), "{refused} of 600 were refused");
-            api.done("STREAM.PURGE.s", &json!({})).await?;
-            await_recovery(cluster, bulk::store(&mut api, "s", 1, BYTES).await?).await?;
+            api.call_ok("STREAM.PURGE.s", &json!({})).await?;
+            await_recovery(cluster, bulk::store(&mut api, "s", 1, PAYLOAD_BYTES).await?).await?;
         }
         for node in 0..3 {
             ensure!(!cluster.node(node).log().contains("No space left"));

@@ -2,7 +2,7 @@
 
 mod blocked;
 mod cluster;
-mod held;
+mod exhaustion;
 mod sessions;
 mod small;
 
@@ -17,27 +17,27 @@ use mainstem_tests::wire::Wire;
 use serde_json::{Value, json};
 
 /// JetStream error codes for a publish that is refused for lack of storage.
-const FULL: [u64; 3] = [10023, 10047, 10077];
-const PATIENCE: Duration = Duration::from_secs(180);
+const STORAGE_FULL_CODES: [u64; 3] = [10023, 10047, 10077];
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 async fn put(api: &mut Api, n: u64) -> Result<Result<u64, u64>> {
     let payload = format!("{n} {}", "f".repeat(50_000));
-    let answer: Value =
+    let response: Value =
         serde_json::from_slice(&api.request("full.a", &[], payload.as_bytes()).await?.payload)?;
-    match answer["error"]["err_code"].as_u64() {
+    match response["error"]["err_code"].as_u64() {
         Some(code) => Ok(Err(code)),
-        None => Ok(Ok(answer["seq"].as_u64().context("a sequence")?)),
+        None => Ok(Ok(response["seq"].as_u64().context("a sequence")?)),
     }
 }
 
 /// Publishes until the broker refuses, and returns the last stored sequence.
 async fn until_refused(api: &mut Api, from: u64) -> Result<u64> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for n in from.. {
         match put(api, n).await? {
             Ok(sequence) => ensure!(sequence == n, "{n} is stored at {sequence}"),
             Err(code) => {
-                ensure!(FULL.contains(&code), "refused with {code}");
+                ensure!(STORAGE_FULL_CODES.contains(&code), "refused with {code}");
                 return Ok(n - 1);
             }
         }
@@ -47,7 +47,7 @@ async fn until_refused(api: &mut Api, from: u64) -> Result<u64> {
 }
 
 async fn until_stored(api: &mut Api, n: u64) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(code) = put(api, n).await? {
         ensure!(Instant::now() < deadline, "still refused with {code}");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -55,26 +55,29 @@ async fn until_stored(api: &mut Api, n: u64) -> Result<()> {
     Ok(())
 }
 
-async fn core_goes_on(server: &Server) -> Result<()> {
+async fn check_core_messaging(server: &Server) -> Result<()> {
     let mut wire = Wire::login(server.nats_address()?, "").await?;
     wire.send("SUB live 1\r\n").await?;
     wire.publish("live", "news").await?;
-    let came = wire.round_trip().await?;
-    ensure!(came.iter().any(|message| message.payload == b"news"), "{came:?}");
+    let received = wire.round_trip().await?;
+    ensure!(
+        received.iter().any(|message| message.payload == b"news"),
+        "{received:?}"
+    );
     Ok(())
 }
 
 /// Checks that the stream holds exactly the messages 1 to `last`.
-async fn check(api: &mut Api, last: u64) -> Result<()> {
+async fn check_stored(api: &mut Api, last: u64) -> Result<()> {
     let state = api.state("full").await?;
     ensure!(
         state["messages"] == last && state["last_seq"] == last,
         "{last} were stored: {state}"
     );
     for n in [1, last / 2, last] {
-        let answer = api.done("STREAM.MSG.GET.full", &json!({"seq": n})).await?;
+        let response = api.call_ok("STREAM.MSG.GET.full", &json!({"seq": n})).await?;
         let data =
-            data_encoding::BASE64.decode(answer["message"]["data"].as_str().unwrap_or("").as_bytes())?;
+            data_encoding::BASE64.decode(response["message"]["data"].as_str().unwrap_or("").as_bytes())?;
         ensure!(
             data.starts_with(format!("{n} ").as_bytes()),
             "{n} is something else"
@@ -84,15 +87,15 @@ async fn check(api: &mut Api, last: u64) -> Result<()> {
 }
 
 /// Fills the disk until only `free_bytes` remain, and checks refusal and recovery.
-async fn fills_and_recovers(leave: u64) -> Result<()> {
+async fn run_full_disk_test(free_bytes: u64) -> Result<()> {
     let launch = Launch::jetstream(&binaries::broker()?, "")?;
-    let mount = Mount::new(launch.folder(), 700)?;
+    let mount = Mount::new(launch.dir(), 700)?;
     let mut server = launch.start()?;
-    let done = fill_and_recover(&mut server, &mount, leave).await;
-    done.with_context(|| server.log())
+    let result = fill_and_recover(&mut server, &mount, free_bytes).await;
+    result.with_context(|| server.log())
 }
 
-async fn fill_and_recover(server: &mut Server, mount: &Mount, leave: u64) -> Result<()> {
+async fn fill_and_recover(server: &mut Server, mount: &Mount, free_bytes: u64) -> Result<()> {
     let mut api = Api::open(server).await?;
     api.stream("full", json!({})).await?;
     let mut last = 0;
@@ -101,34 +104,34 @@ async fn fill_and_recover(server: &mut Server, mount: &Mount, leave: u64) -> Res
             until_stored(&mut api, n).await?;
         }
         last += 99;
-        mount.fill(leave)?;
+        mount.fill(free_bytes)?;
         last = until_refused(&mut api, last + 1).await?;
-        core_goes_on(server).await?;
-        check(&mut api, last).await?;
+        check_core_messaging(server).await?;
+        check_stored(&mut api, last).await?;
         mount.clear()?;
         last += 1;
         until_stored(&mut api, last).await?;
     }
-    mount.fill(leave)?;
+    mount.fill(free_bytes)?;
     last = until_refused(&mut api, last + 1).await?;
     server.restart(Signal::KILL)?;
     let mut api = Api::open(server).await?;
-    check(&mut api, last).await?;
+    check_stored(&mut api, last).await?;
     mount.clear()?;
     until_stored(&mut api, last + 1).await?;
-    check(&mut api, last + 1).await
+    check_stored(&mut api, last + 1).await
 }
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn a_disk_that_is_nearly_full_refuses_and_recovers() -> Result<()> {
-    fills_and_recovers(100 << 20).await
+    run_full_disk_test(100 << 20).await
 }
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-async fn a_disk_without_any_room_refuses_and_recovers() -> Result<()> {
-    fills_and_recovers(0).await
+async fn completely_full_disk_refuses_and_recovers() -> Result<()> {
+    run_full_disk_test(0).await
 }
 
 /// Checks that a purge is accepted on a full disk and frees space without outside help.
@@ -136,8 +139,8 @@ async fn purge_and_recover(server: &mut Server) -> Result<()> {
     let mut api = Api::open(server).await?;
     api.stream("full", json!({})).await?;
     let last = until_refused(&mut api, 1).await?;
-    core_goes_on(server).await?;
-    api.done("STREAM.PURGE.full", &json!({})).await?;
+    check_core_messaging(server).await?;
+    api.call_ok("STREAM.PURGE.full", &json!({})).await?;
     until_stored(&mut api, last + 1).await?;
     let state = api.state("full").await?;
     ensure!(state["messages"] == 1, "{state}");
@@ -146,10 +149,10 @@ async fn purge_and_recover(server: &mut Server) -> Result<()> {
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-async fn a_purge_makes_room() -> Result<()> {
+async fn purge_frees_space_on_a_full_disk() -> Result<()> {
     let launch = Launch::jetstream(&binaries::broker()?, "")?;
-    let _mount = Mount::new(launch.folder(), 700)?;
+    let _mount = Mount::new(launch.dir(), 700)?;
     let mut server = launch.start()?;
-    let done = purge_and_recover(&mut server).await;
-    done.with_context(|| server.log())
+    let result = purge_and_recover(&mut server).await;
+    result.with_context(|| server.log())
 }

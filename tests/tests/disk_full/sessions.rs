@@ -13,26 +13,26 @@ const PUBREC: u8 = 5;
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-async fn sessions_come_back_and_are_done_with_what_waits() -> Result<()> {
+async fn sessions_resume_and_drain_their_backlog_on_a_full_disk() -> Result<()> {
     let launch = Launch::serve(&binaries::broker()?, "")?;
-    let mount = Mount::new(launch.folder(), 700)?;
-    let folder = launch.folder().join("store");
+    let mount = Mount::new(launch.dir(), 700)?;
+    let data_dir = launch.dir().join("store");
     let server = launch
         .args(["--mqtt-port", "0", "--data-dir"])
-        .arg(folder)
+        .arg(data_dir)
         .start()?;
-    let at = address(&server)?;
-    let device = Login::v5("device").keeping();
-    let mut wire = device.connect(at).await?;
+    let mqtt_address = address(&server)?;
+    let device = Login::v5("device").persistent();
+    let mut wire = device.connect(mqtt_address).await?;
     wire.subscribe("a", 1).await?;
     wire.disconnect().await?;
-    let mut publisher = Login::v5("publisher").connect(at).await?;
+    let mut publisher = Login::v5("publisher").connect(mqtt_address).await?;
     let payload = |n: usize| format!("{n} {}", "f".repeat(50_000));
     ensure!(publisher.publish(&Publish::new("a", payload(0)).qos(1)).await? == 0);
-    let resender = Login::v5("resender").keeping();
+    let resender = Login::v5("resender").persistent();
     let mut unreleased = Publish::new("a", payload(1)).qos(2);
     unreleased.packet_id = 1;
-    let mut wire = resender.connect(at).await?;
+    let mut wire = resender.connect(mqtt_address).await?;
     wire.send(unreleased.encode(Version::V5)).await?;
     ensure!(wire.expect_ack(PUBREC, 1).await? == 0);
     wire.disconnect().await?;
@@ -45,29 +45,29 @@ async fn sessions_come_back_and_are_done_with_what_waits() -> Result<()> {
     {
         count += 1;
     }
-    let new = Login::v5("new").keeping().refused(at).await?;
+    let new = Login::v5("new").persistent().refused(mqtt_address).await?;
     ensure!(new == QUOTA_EXCEEDED, "a session that nothing waits for: {new}");
     // The original is already stored, so the resend must not get a negative PUBREC.
     unreleased.dup = true;
-    let mut wire = resender.connect(at).await?;
+    let mut wire = resender.connect(mqtt_address).await?;
     wire.send(unreleased.encode(Version::V5)).await?;
-    assert_eq!(wire.end().await?, Some(QUOTA_EXCEEDED));
-    let mut wire = device.connect(at).await?;
+    assert_eq!(wire.await_close().await?, Some(QUOTA_EXCEEDED));
+    let mut wire = device.connect(mqtt_address).await?;
     for n in 0..count {
         let message = wire
             .take()
             .await
             .with_context(|| format!("{n} of {count}: {}", server.log()))?;
         ensure!(
-            message.said().starts_with(&format!("{n} ")),
+            message.payload_text().starts_with(&format!("{n} ")),
             "{n} is something else"
         );
     }
     // The SUBACK is a barrier: the acks sent before it have been persisted.
     wire.subscribe("b", 1).await?;
     wire.disconnect().await?;
-    let mut wire = device.connect(at).await?;
-    let again = wire.round_trip().await?;
-    ensure!(again.is_empty(), "{} came again", again.len());
+    let mut wire = device.connect(mqtt_address).await?;
+    let redelivered = wire.round_trip().await?;
+    ensure!(redelivered.is_empty(), "{} came again", redelivered.len());
     Ok(())
 }

@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 const MB: usize = 1_000_000;
 
 /// Fills a disk of `mib` MiB with 1 MB messages. Returns the number stored and the bytes still free.
-async fn stored(mib: u64, settings: &[&str]) -> Result<(u64, u64)> {
+async fn fill_disk(mib: u64, settings: &[&str]) -> Result<(u64, u64)> {
     // Resolve symbolic links, because the binary acts as `nats-server` when invoked under that name.
     let program = std::fs::canonicalize(binaries::broker()?)?;
     let launch = Launch::program(&program, "Server is ready")?.free_http_ports();
-    let mount = Mount::new(launch.folder(), mib)?;
-    let folder = launch.folder().join("store");
+    let mount = Mount::new(launch.dir(), mib)?;
+    let data_dir = launch.dir().join("store");
     let launch = launch
         .args([
             "serve",
@@ -27,15 +27,15 @@ async fn stored(mib: u64, settings: &[&str]) -> Result<(u64, u64)> {
             "0",
             "--data-dir",
         ])
-        .arg(folder)
+        .arg(data_dir)
         .args(settings);
     let server = launch.start()?;
     let mut api = Api::open(&server).await?;
     api.stream("small", json!({})).await?;
     for count in 0..2 * mib {
-        let answer = api.request("small.a", &[], &vec![b'x'; MB]).await?;
-        let answer: Value = serde_json::from_slice(&answer.payload)?;
-        if !answer["error"].is_null() {
+        let response = api.request("small.a", &[], &vec![b'x'; MB]).await?;
+        let response: Value = serde_json::from_slice(&response.payload)?;
+        if !response["error"].is_null() {
             let state = api.state("small").await?;
             ensure!(state["messages"] == count, "{count} were stored: {state}");
             return Ok((count, mount.free()?));
@@ -46,9 +46,9 @@ async fn stored(mib: u64, settings: &[&str]) -> Result<(u64, u64)> {
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-async fn most_of_a_small_disk_is_for_messages() -> Result<()> {
+async fn messages_can_use_most_of_a_small_disk() -> Result<()> {
     for mib in [64, 100, 200] {
-        let (megabytes, _) = stored(mib, &[]).await?;
+        let (megabytes, _) = fill_disk(mib, &[]).await?;
         ensure!(megabytes >= mib * 7 / 10, "of {mib} MiB {megabytes} MB");
     }
     Ok(())
@@ -56,17 +56,17 @@ async fn most_of_a_small_disk_is_for_messages() -> Result<()> {
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
-async fn what_is_to_stay_free_is_what_is_set() -> Result<()> {
-    for (min_free, least, most) in [("1MiB", 145, 210), ("50MiB", 100, 150), ("150MiB", 1, 50)] {
+async fn min_free_sets_the_reserved_space() -> Result<()> {
+    for (min_free, min, max) in [("1MiB", 145, 210), ("50MiB", 100, 150), ("150MiB", 1, 50)] {
         let settings = [
             "--set",
             &format!("streams.min_free={min_free}"),
             "--set",
             "streams.max_store=1GiB",
         ];
-        let (megabytes, free) = stored(200, &settings).await?;
+        let (megabytes, free) = fill_disk(200, &settings).await?;
         ensure!(
-            (least..=most).contains(&megabytes),
+            (min..=max).contains(&megabytes),
             "{min_free}: {megabytes} MB, and {free} bytes are free"
         );
     }

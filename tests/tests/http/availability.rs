@@ -5,7 +5,7 @@ use std::net::Shutdown;
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::{Client, Connection};
 use mainstem_tests::protocols::retry;
-use mainstem_tests::server::{PATIENCE, Server, Signal};
+use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::{kafka, watch};
 use serde_json::{Value, json};
 
@@ -33,7 +33,7 @@ fn events(client: &Client) -> Client {
 
 fn await_connections(server: &Server, api: &str, count: usize) -> Result<()> {
     let line = format!("mainstem_http_connections{{api=\"{api}\"}} {count}\n");
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         ensure!(watch::text(server, "/metrics")?.contains(&line), "no {line}");
         Ok(())
     })
@@ -53,10 +53,10 @@ fn next_message(stream: &mut Connection) -> Result<Value> {
 fn a_half_closed_request_is_answered_on_every_port() -> Result<()> {
     let server = kafka::start("")?;
     for (port, path) in PORTS {
-        let response = half_closed(&Client::of(&server, port)?, "GET", path, b"")?.response()?;
+        let response = half_closed(&Client::for_api(&server, port)?, "GET", path, b"")?.response()?;
         response.ok().context(port)?;
     }
-    let gateway = Client::of(&server, "http")?;
+    let gateway = Client::for_api(&server, "http")?;
     for method in ["PUT", "POST"] {
         half_closed(&gateway, method, "/v1/amqp/queues/q", b"{}")?
             .response()?
@@ -73,15 +73,15 @@ fn a_half_closed_request_is_answered_on_every_port() -> Result<()> {
 }
 
 #[test]
-fn a_half_closed_reader_gets_its_message_and_a_departed_one_takes_none() -> Result<()> {
+fn half_closed_reader_gets_its_message_and_closed_one_consumes_none() -> Result<()> {
     const QUEUE: &str = "/v1/amqp/queues/q";
     let server = kafka::start("")?;
-    let gateway = Client::of(&server, "http")?;
+    let gateway = Client::for_api(&server, "http")?;
     let read = format!("{QUEUE}?wait=10m&ack=auto&keep=0");
     gateway.send("PUT", QUEUE, b"")?.ok()?;
     let await_consumers = |count: usize| {
-        let management = Client::of(&server, "management")?;
-        retry(PATIENCE, || {
+        let management = Client::for_api(&server, "management")?;
+        retry(WAIT_TIMEOUT, || {
             let queue = management.get("/api/queues/%2F/q")?.ok()?;
             ensure!(queue["consumers"] == count, "{queue}");
             Ok(())
@@ -105,7 +105,7 @@ fn a_half_closed_reader_gets_its_message_and_a_departed_one_takes_none() -> Resu
     gateway.send("POST", QUEUE, b"2")?.ok()?;
     assert_eq!(next_message(&mut stream)?["data"], "2");
 
-    let rest = Client::of(&server, "rest")?;
+    let rest = Client::for_api(&server, "rest")?;
     create_topic(&rest, "t", 1)?;
     let records = format!(
         "{}/records?timeout=300000",
@@ -125,8 +125,8 @@ fn a_half_closed_reader_gets_its_message_and_a_departed_one_takes_none() -> Resu
 #[test]
 fn a_drain_lets_requests_finish_and_answers_those_that_do_not() -> Result<()> {
     let mut server = kafka::start("drain_timeout: 4s")?;
-    let gateway = Client::of(&server, "http")?;
-    let rest = Client::of(&server, "rest")?;
+    let gateway = Client::for_api(&server, "http")?;
+    let rest = Client::for_api(&server, "rest")?;
     gateway.send("PUT", "/v1/amqp/queues/q", b"")?.ok()?;
     let records = format!("{}/records", create_topic(&rest, "t", 1)?);
     // The `100 Continue` response proves that the request has arrived.
@@ -164,7 +164,7 @@ fn a_drain_lets_requests_finish_and_answers_those_that_do_not() -> Result<()> {
 #[test]
 fn a_temporary_failure_reaches_an_event_source_as_an_event() -> Result<()> {
     let server = kafka::start("http: {max_connections: 1}")?;
-    let gateway = Client::of(&server, "http")?;
+    let gateway = Client::for_api(&server, "http")?;
     let mut first = events(&gateway).open("GET", "/v1/amqp/queues/missing", b"")?;
     assert_eq!(
         first.response()?.status,
@@ -187,10 +187,12 @@ fn a_temporary_failure_reaches_an_event_source_as_an_event() -> Result<()> {
 }
 
 #[test]
-fn a_queue_without_a_leader_answers_with_a_status_to_retry() -> Result<()> {
+fn leaderless_queue_returns_a_retryable_status() -> Result<()> {
     let nodes = kafka::start_cluster()?;
-    let gateway = Client::of(&nodes[0], "http")?;
-    retry(PATIENCE, || gateway.send("PUT", "/v1/amqp/queues/q", b"")?.ok())?;
+    let gateway = Client::for_api(&nodes[0], "http")?;
+    retry(WAIT_TIMEOUT, || {
+        gateway.send("PUT", "/v1/amqp/queues/q", b"")?.ok()
+    })?;
     for node in &nodes[1..] {
         node.signal(Signal::KILL)?;
     }

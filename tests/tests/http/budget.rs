@@ -13,13 +13,13 @@ fn the_header_limit_is_exact_on_every_port() -> Result<()> {
     let server = kafka::start("")?;
     for (port, path) in PORTS {
         let limit = if port == "monitoring" { 16 << 10 } else { 64 << 10 };
-        let client = Client::of(&server, port)?;
-        let room = limit - client.with("padding", "").encode("GET", path, b"").len();
+        let client = Client::for_api(&server, port)?;
+        let max_padding = limit - client.with("padding", "").encode("GET", path, b"").len();
         let padded = |bytes| client.with("padding", &"x".repeat(bytes));
         // Send the largest allowed head first, so that the connection's buffer has already grown.
-        let mut connection = padded(room).open("GET", path, b"")?;
+        let mut connection = padded(max_padding).open("GET", path, b"")?;
         assert_eq!(connection.response()?.status, 200, "{port}");
-        connection.write(&padded(room + 1).encode("GET", path, b""))?;
+        connection.write(&padded(max_padding + 1).encode("GET", path, b""))?;
         assert_eq!(connection.response()?.status, 431, "{port}");
     }
     Ok(())
@@ -28,8 +28,8 @@ fn the_header_limit_is_exact_on_every_port() -> Result<()> {
 #[test]
 fn json_that_parses_to_more_than_the_budget_is_refused() -> Result<()> {
     let server = kafka::start("limits: {request_budget: 4MiB}")?;
-    let gateway = Client::of(&server, "http")?;
-    let rest = Client::of(&server, "rest")?;
+    let gateway = Client::for_api(&server, "http")?;
+    let rest = Client::for_api(&server, "rest")?;
     create_topic(&rest, "t", 1)?;
     let produce = |format: &str, count: usize| {
         let records = json!([{"value": vec![json!({"a": 0}); count]}]);

@@ -9,7 +9,7 @@ use std::io::Read as _;
 use anyhow::{Result, ensure};
 use mainstem_tests::http::Client;
 use mainstem_tests::protocols::retry;
-use mainstem_tests::server::{PATIENCE, Server, Signal};
+use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::{kafka, watch};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::rest::{create_topic, produce, subscriber};
 
 fn await_connections(server: &Server, count: usize) -> Result<()> {
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         let line = format!("mainstem_http_connections{{api=\"rest\"}} {count}\n");
         ensure!(watch::text(server, "/metrics")?.contains(&line), "no {line}");
         Ok(())
@@ -25,7 +25,7 @@ fn await_connections(server: &Server, count: usize) -> Result<()> {
 }
 
 #[test]
-fn foreign_pages_are_refused() -> Result<()> {
+fn cross_origin_requests_are_refused() -> Result<()> {
     let rules = json!({"allowed_origins": ["https://app.example"], "allowed_hosts": ["*.corp.example"]});
     let server = kafka::start(&json!({"http": rules, "rest": rules, "registry": rules}).to_string())?;
     for (api, path) in [
@@ -33,7 +33,7 @@ fn foreign_pages_are_refused() -> Result<()> {
         ("registry", "/subjects"),
         ("http", "/openapi.json"),
     ] {
-        let client = Client::of(&server, api)?;
+        let client = Client::for_api(&server, api)?;
         for (name, value, status) in [
             ("origin", "https://other.example", 403),
             ("origin", "null", 403),
@@ -86,7 +86,7 @@ fn each_request_is_authenticated_and_a_reload_ends_long_polls() -> Result<()> {
         )
     };
     let server = kafka::start(&config("a"))?;
-    let anonymous = Client::of(&server, "rest")?;
+    let anonymous = Client::for_api(&server, "rest")?;
     let ann = anonymous.login("ann", "a");
     let mut connection = ann.open("GET", "/topics", b"")?;
     connection.response()?.ok()?;
@@ -107,12 +107,12 @@ fn each_request_is_authenticated_and_a_reload_ends_long_polls() -> Result<()> {
     await_connections(&server, 0)?;
     let mut poll = ann.open("GET", &format!("{instance}/records?timeout=300000"), b"")?;
     await_connections(&server, 1)?;
-    std::fs::write(server.folder().join("mainstem.yaml"), config("changed"))?;
+    std::fs::write(server.dir().join("mainstem.yaml"), config("changed"))?;
     server.signal(Signal::HUP)?;
     assert_eq!(poll.response()?.status, 401);
 
     let server = kafka::start("auth: {token: tulip}")?;
-    let client = Client::of(&server, "rest")?;
+    let client = Client::for_api(&server, "rest")?;
     assert_eq!(
         client.with("authorization", "Bearer rose").get("/topics")?.status,
         401
@@ -126,21 +126,24 @@ fn connection_limits_apply_per_port_and_account() -> Result<()> {
         "rest: {max_connections: 1}\nauth: {accounts: [{name: A, max_connections: 1}], users: [{name: a, password: a, account: A}]}",
     )?;
     let (rest, registry) = (
-        Client::of(&server, "rest")?.login("a", "a"),
-        Client::of(&server, "registry")?.login("a", "a"),
+        Client::for_api(&server, "rest")?.login("a", "a"),
+        Client::for_api(&server, "registry")?.login("a", "a"),
     );
     let mut first = rest.open("GET", "/", b"")?;
     first.response()?.ok()?;
     assert_eq!((rest.get("/")?.status, registry.get("/")?.status), (503, 429));
     drop(first);
-    retry(PATIENCE, || rest.get("/")?.ok()).map(drop)
+    retry(WAIT_TIMEOUT, || rest.get("/")?.ok()).map(drop)
 }
 
 #[test]
 fn stalled_clients_are_disconnected() -> Result<()> {
     let server =
         kafka::start("rest: {write_deadline: 200ms, idle_timeout: 1h}\nregistry: {read_timeout: 2s}")?;
-    let (rest, registry) = (Client::of(&server, "rest")?, Client::of(&server, "registry")?);
+    let (rest, registry) = (
+        Client::for_api(&server, "rest")?,
+        Client::for_api(&server, "registry")?,
+    );
     let mut silent = registry.connect()?;
     let mut partial = registry
         .with("content-length", "10")
@@ -148,13 +151,13 @@ fn stalled_clients_are_disconnected() -> Result<()> {
     create_topic(&rest, "t", 1)?;
     produce(&rest, "t", &[json!("x".repeat(900_000))])?;
     let instance = subscriber(&rest, "g", "t", json!({}))?;
-    let (again, path) = (
+    let (idempotent, path) = (
         rest.with("idempotency-key", "same"),
         format!("{instance}/records"),
     );
-    let mut deaf = again.open("GET", &path, b"")?;
-    deaf.write(&again.encode("GET", &path, b"").repeat(100))?;
-    deaf.head()?;
+    let mut not_reading = idempotent.open("GET", &path, b"")?;
+    not_reading.write(&idempotent.encode("GET", &path, b"").repeat(100))?;
+    not_reading.head()?;
     await_connections(&server, 0)?;
     assert_eq!((partial.response()?.status, silent.read(&mut [0])?), (408, 0));
     Ok(())
@@ -169,14 +172,14 @@ async fn a_client_certificate_names_the_user() -> Result<()> {
         "auth": {"users": [{"name": "ann@example.com", "certificate": true}]},
     });
     let server = kafka::start(&config.to_string())?;
-    let client = Client::of(&server, "rest")?.with("connection", "close");
+    let client = Client::for_api(&server, "rest")?.with("connection", "close");
     for (email, count, expected) in [
         ("ann@example.com", 10_000, r#""offset":9999,"#),
         ("bob@example.com", 1, "40101"),
     ] {
         let socket = tokio::net::TcpStream::connect(client.address).await?;
         let mut stream = authority
-            .secure(socket, Some(&authority.issue("client", Some(email))?))
+            .connect_tls(socket, Some(&authority.issue("client", Some(email))?))
             .await?;
         let body = json!({"records": vec![json!({"value": "AAAA"}); count]}).to_string();
         stream

@@ -8,7 +8,7 @@ use mainstem_tests::clients;
 use mainstem_tests::http::Client;
 use mainstem_tests::kafka::{on_one_and_three, start, start_cluster};
 use mainstem_tests::protocols::retry;
-use mainstem_tests::server::{PATIENCE, Server, Signal};
+use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
 const NONE: Value = Value::Null;
@@ -16,8 +16,8 @@ const NONE: Value = Value::Null;
 struct Api(Client);
 
 impl Api {
-    fn of(server: &Server) -> Result<Self> {
-        Client::of(server, "registry").map(Self)
+    fn new(server: &Server) -> Result<Self> {
+        Client::for_api(server, "registry").map(Self)
     }
 
     /// Returns the response body on success, or its `error_code` on failure.
@@ -51,7 +51,7 @@ impl Api {
 
 fn check(steps: &[(&str, Value, Value)]) -> Result<()> {
     let server = start("")?;
-    Api::of(&server)?.expect(steps)
+    Api::new(&server)?.expect(steps)
 }
 
 fn avro(schema: impl Into<Value>) -> Value {
@@ -101,7 +101,7 @@ fn confluent_serializers_work() -> Result<()> {
 #[test]
 fn deleted_ids_stay_taken_across_a_crash() -> Result<()> {
     let mut server = start("")?;
-    Api::of(&server)?.expect(&[
+    Api::new(&server)?.expect(&[
         ("GET /subjects/a%2Fb/versions", NONE, json!(40401)),
         ("POST /subjects/a%2Fb/versions", avro("int"), id(1)),
         (
@@ -132,7 +132,7 @@ fn deleted_ids_stay_taken_across_a_crash() -> Result<()> {
         ("GET /schemas/ids/2", NONE, json!(40403)),
     ])?;
     server.restart(Signal::KILL)?;
-    Api::of(&server)?.expect(&[
+    Api::new(&server)?.expect(&[
         ("GET /subjects?deleted=true", NONE, json!([])),
         ("POST /subjects/b/versions", avro("string"), id(3)),
         ("POST /subjects/c/versions", avro("long"), id(2)),
@@ -147,7 +147,7 @@ fn deleted_ids_stay_taken_across_a_crash() -> Result<()> {
 #[test]
 fn each_level_checks_its_direction_and_versions() -> Result<()> {
     let server = start("")?;
-    let api = Api::of(&server)?;
+    let api = Api::new(&server)?;
     api.call("PUT /config", &json!({"compatibility": "NONE"}))?;
     for (subject, schema) in [
         ("wider", "int"),
@@ -281,7 +281,7 @@ fn normalization_and_groups_apply() -> Result<()> {
 fn bad_input_gets_the_apis_errors() -> Result<()> {
     const REGISTER: &str = "POST /subjects/a/versions";
     let server = start("")?;
-    let api = Api::of(&server)?;
+    let api = Api::new(&server)?;
     let sized = |quotes| avro(json!({"type": "int", "note": "\"".repeat(quotes)}));
     api.expect(&[
         (REGISTER, json!(1), json!(422)),
@@ -310,7 +310,7 @@ fn accounts_are_separate_and_references_need_permission() -> Result<()> {
          {name: c, password: c, account: A, permissions: {publish: {allow: [mine]}, subscribe: {allow: [mine]}}}]}\n\
          streams: {accounts: [{name: A}, {name: B}]}",
     )?;
-    let anonymous = Api::of(&server)?;
+    let anonymous = Api::new(&server)?;
     let [a, b, c] = ["a", "b", "c"].map(|user| Api(anonymous.0.login(user, user)));
     anonymous.expect(&[("GET /subjects", NONE, json!(401))])?;
     a.expect(&[("POST /subjects/r/versions", record(json!([])), id(1))])?;
@@ -342,7 +342,7 @@ fn indirect_references_need_permission() -> Result<()> {
         "auth: {users: [{name: a, password: a}, \
          {name: c, password: c, permissions: {publish: {allow: [mine]}, subscribe: {allow: [mine]}}}]}",
     )?;
-    let anonymous = Api::of(&server)?;
+    let anonymous = Api::new(&server)?;
     let [a, c] = ["a", "c"].map(|user| Api(anonymous.0.login(user, user)));
     let referring = |subject| {
         with(
@@ -370,7 +370,12 @@ fn indirect_references_need_permission() -> Result<()> {
 }
 
 /// Registers ten schemas, stopping early if `acknowledged` returns false. Only requests to the node being killed may fail.
-fn write(api: &Api, prefix: &str, is_victim: bool, acknowledged: impl Fn(u64, Value) -> bool) -> Result<()> {
+fn register_schemas(
+    api: &Api,
+    prefix: &str,
+    is_victim: bool,
+    acknowledged: impl Fn(u64, Value) -> bool,
+) -> Result<()> {
     for number in 0..10 {
         let subject = format!("{prefix}_{number}");
         let body = json!({"schema": format!(r#"{{"type":"fixed","name":"{subject}","size":1}}"#)});
@@ -381,7 +386,7 @@ fn write(api: &Api, prefix: &str, is_victim: bool, acknowledged: impl Fn(u64, Va
         let id = if is_victim {
             register().ok()
         } else {
-            Some(retry(PATIENCE, register)?)
+            Some(retry(WAIT_TIMEOUT, register)?)
         };
         if !id.is_some_and(|id| acknowledged(id, body)) {
             break;
@@ -398,10 +403,10 @@ fn ids_are_unique_across_failovers() -> Result<()> {
             let (sender, acknowledged) = sync_channel(0);
             let mut writers = Vec::new();
             for (node, server) in nodes.iter().enumerate() {
-                let (api, sender) = (Api::of(server)?, sender.clone());
+                let (api, sender) = (Api::new(server)?, sender.clone());
                 let prefix = format!("s{victim}_{node}");
                 writers.push(scope.spawn(move || {
-                    write(&api, &prefix, node == victim, |id, body| {
+                    register_schemas(&api, &prefix, node == victim, |id, body| {
                         sender.send((id, body)).is_ok()
                     })
                 }));
@@ -420,11 +425,11 @@ fn ids_are_unique_across_failovers() -> Result<()> {
         nodes[victim].await_exit()?;
         nodes[victim].start_again()?;
         nodes[victim].await_ready()?;
-        let api = Api::of(&nodes[victim])?;
-        retry(PATIENCE, || api.0.get("/subjects")?.ok())?;
+        let api = Api::new(&nodes[victim])?;
+        retry(WAIT_TIMEOUT, || api.0.get("/subjects")?.ok())?;
     }
     for node in &nodes {
-        let api = Api::of(node)?;
+        let api = Api::new(node)?;
         for (id, body) in &assigned {
             api.expect(&[(&format!("GET /schemas/ids/{id}"), NONE, body.clone())])?;
         }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 const SECOND: u64 = 1_000_000_000;
 
 /// Starts a broker with a stream `s` holding `count` messages, and a consumer `c` on it.
-async fn prepared(count: usize, mut consumer: Value) -> Result<(Server, Api)> {
+async fn start_with_consumer(count: usize, mut consumer: Value) -> Result<(Server, Api)> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -22,12 +22,12 @@ async fn prepared(count: usize, mut consumer: Value) -> Result<(Server, Api)> {
     Ok((server, api))
 }
 
-fn request(batch: u64) -> Value {
+fn pull_request(batch: u64) -> Value {
     json!({"batch": batch, "expires": 10 * SECOND})
 }
 
 /// Returns `(num_ack_pending, num_redelivered, ack_floor.stream_seq)`.
-async fn standing(api: &mut Api) -> Result<(u64, u64, u64)> {
+async fn ack_state(api: &mut Api) -> Result<(u64, u64, u64)> {
     let info = api.consumer_info("s", "c").await?;
     let number = |value: &Value| value.as_u64().with_context(|| info.to_string());
     Ok((
@@ -38,23 +38,28 @@ async fn standing(api: &mut Api) -> Result<(u64, u64, u64)> {
 }
 
 #[tokio::test]
-async fn the_floor_follows_acknowledgements_in_any_order() -> Result<()> {
-    let (_server, mut api) = prepared(5, json!({})).await?;
-    let (messages, _) = api.fetch("s", "c", request(5)).await?;
-    for (place, wanted) in [
+async fn the_ack_floor_advances_with_out_of_order_acks() -> Result<()> {
+    let (_server, mut api) = start_with_consumer(5, json!({})).await?;
+    let (messages, _) = api.fetch("s", "c", pull_request(5)).await?;
+    for (index, expected) in [
         (1, (4, 0, 0)),
         (3, (3, 0, 0)),
         (0, (2, 0, 2)),
         (2, (1, 0, 4)),
         (4, (0, 0, 5)),
     ] {
-        let confirmed = api.request(&messages[place].reply, &[], b"+ACK").await?;
+        let confirmed = api.request(&messages[index].reply, &[], b"+ACK").await?;
         ensure!(confirmed.payload.is_empty(), "{confirmed:?}");
-        assert_eq!(standing(&mut api).await?, wanted, "after message {}", place + 1);
+        assert_eq!(
+            ack_state(&mut api).await?,
+            expected,
+            "after message {}",
+            index + 1
+        );
     }
     api.request(&messages[0].reply, &[], b"").await?;
     assert_eq!(
-        standing(&mut api).await?,
+        ack_state(&mut api).await?,
         (0, 0, 5),
         "after a second acknowledgement"
     );
@@ -62,55 +67,55 @@ async fn the_floor_follows_acknowledgements_in_any_order() -> Result<()> {
 }
 
 #[tokio::test]
-async fn one_acknowledgement_covers_all_before() -> Result<()> {
-    let (_server, mut api) = prepared(6, json!({"ack_policy": "all"})).await?;
-    let (messages, _) = api.fetch("s", "c", request(6)).await?;
+async fn ack_policy_all_covers_earlier_messages() -> Result<()> {
+    let (_server, mut api) = start_with_consumer(6, json!({"ack_policy": "all"})).await?;
+    let (messages, _) = api.fetch("s", "c", pull_request(6)).await?;
     api.request(&messages[3].reply, &[], b"+ACK").await?;
-    assert_eq!(standing(&mut api).await?, (2, 0, 4));
+    assert_eq!(ack_state(&mut api).await?, (2, 0, 4));
     Ok(())
 }
 
 #[tokio::test]
-async fn nothing_waits_for_acknowledgements_that_nobody_sends() -> Result<()> {
-    let (_server, mut api) = prepared(6, json!({"ack_policy": "none"})).await?;
-    let (messages, _) = api.fetch("s", "c", request(6)).await?;
+async fn ack_policy_none_leaves_no_pending_acks() -> Result<()> {
+    let (_server, mut api) = start_with_consumer(6, json!({"ack_policy": "none"})).await?;
+    let (messages, _) = api.fetch("s", "c", pull_request(6)).await?;
     assert_eq!(texts(&messages), numbers(1..=6));
-    assert_eq!(standing(&mut api).await?, (0, 0, 6));
+    assert_eq!(ack_state(&mut api).await?, (0, 0, 6));
     Ok(())
 }
 
 #[tokio::test]
-async fn what_is_not_acknowledged_comes_again() -> Result<()> {
-    let (_server, mut api) = prepared(3, json!({"ack_wait": SECOND / 2})).await?;
+async fn unacknowledged_messages_are_redelivered_after_ack_wait() -> Result<()> {
+    let (_server, mut api) = start_with_consumer(3, json!({"ack_wait": SECOND / 2})).await?;
     let start = Instant::now();
-    let (first, _) = api.fetch("s", "c", request(3)).await?;
+    let (first, _) = api.fetch("s", "c", pull_request(3)).await?;
     api.request(&first[1].reply, &[], b"+ACK").await?;
-    let (again, _) = api.fetch("s", "c", request(2)).await?;
+    let (redelivered, _) = api.fetch("s", "c", pull_request(2)).await?;
     ensure!(
         start.elapsed() >= Duration::from_millis(450),
         "too early: {:?}",
         start.elapsed()
     );
-    assert_eq!(texts(&again), ["1", "3"]);
+    assert_eq!(texts(&redelivered), ["1", "3"]);
     assert_eq!(
-        (again[0].deliveries()?, again[0].delivery(4)?),
+        (redelivered[0].deliveries()?, redelivered[0].delivery(4)?),
         (2, 4),
         "deliveries, consumer sequence"
     );
-    assert_eq!(standing(&mut api).await?, (2, 2, 0));
+    assert_eq!(ack_state(&mut api).await?, (2, 2, 0));
     Ok(())
 }
 
 #[tokio::test]
-async fn a_nak_brings_it_back_at_once_or_later() -> Result<()> {
-    let (_server, mut api) = prepared(2, json!({})).await?;
-    let (first, _) = api.fetch("s", "c", request(2)).await?;
+async fn a_nak_redelivers_immediately_or_after_its_delay() -> Result<()> {
+    let (_server, mut api) = start_with_consumer(2, json!({})).await?;
+    let (first, _) = api.fetch("s", "c", pull_request(2)).await?;
     let late = format!(r#"-NAK {{"delay": {}}}"#, SECOND / 2);
     let start = Instant::now();
     api.send(&first[0].reply, late).await?;
     api.send(&first[1].reply, "-NAK").await?;
-    let (again, _) = api.fetch("s", "c", request(2)).await?;
-    assert_eq!(texts(&again), ["2", "1"]);
+    let (redelivered, _) = api.fetch("s", "c", pull_request(2)).await?;
+    assert_eq!(texts(&redelivered), ["2", "1"]);
     ensure!(
         start.elapsed() >= Duration::from_millis(450),
         "too early: {:?}",
@@ -120,29 +125,29 @@ async fn a_nak_brings_it_back_at_once_or_later() -> Result<()> {
 }
 
 #[tokio::test]
-async fn work_in_progress_gets_more_time() -> Result<()> {
-    let (_server, mut api) = prepared(1, json!({"ack_wait": 3 * SECOND})).await?;
-    let (first, _) = api.fetch("s", "c", request(1)).await?;
+async fn an_in_progress_ack_extends_ack_wait() -> Result<()> {
+    let (_server, mut api) = start_with_consumer(1, json!({"ack_wait": 3 * SECOND})).await?;
+    let (first, _) = api.fetch("s", "c", pull_request(1)).await?;
     for _ in 0..7 {
         tokio::time::sleep(Duration::from_millis(500)).await;
         api.request(&first[0].reply, &[], b"+WPI").await?;
     }
     let (none, _) = api.fetch("s", "c", json!({"batch": 1, "no_wait": true})).await?;
     assert_eq!(texts(&none), numbers([]));
-    let (again, _) = api.fetch("s", "c", request(1)).await?;
-    assert_eq!(again[0].deliveries()?, 2);
+    let (redelivered, _) = api.fetch("s", "c", pull_request(1)).await?;
+    assert_eq!(redelivered[0].deliveries()?, 2);
     Ok(())
 }
 
 #[tokio::test]
-async fn the_pauses_between_deliveries_grow() -> Result<()> {
+async fn redeliveries_follow_the_backoff_schedule() -> Result<()> {
     let backoff = json!({"backoff": [SECOND / 5, SECOND / 2], "max_deliver": 3});
-    let (_server, mut api) = prepared(1, backoff).await?;
+    let (_server, mut api) = start_with_consumer(1, backoff).await?;
     // Start the clock before the first delivery: observing a delivery late would make the backoff after it look shorter.
     let start = Instant::now();
     let mut times = Vec::new();
     for attempt in 1..=3 {
-        let (message, _) = api.fetch("s", "c", request(1)).await?;
+        let (message, _) = api.fetch("s", "c", pull_request(1)).await?;
         assert_eq!(message[0].deliveries()?, attempt);
         times.push(start.elapsed());
     }
@@ -154,15 +159,16 @@ async fn the_pauses_between_deliveries_grow() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_last_delivery_is_announced() -> Result<()> {
-    let (_server, mut api) = prepared(1, json!({"ack_wait": SECOND / 5, "max_deliver": 2})).await?;
+async fn reaching_max_deliver_publishes_an_advisory() -> Result<()> {
+    let (_server, mut api) =
+        start_with_consumer(1, json!({"ack_wait": SECOND / 5, "max_deliver": 2})).await?;
     let advisories = api
         .subscribe("$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.s.c")
         .await?;
     for _ in 0..2 {
-        api.fetch("s", "c", request(1)).await?;
+        api.fetch("s", "c", pull_request(1)).await?;
     }
-    let waiting = api.pull("s", "c", request(1)).await?;
+    let waiting = api.pull("s", "c", pull_request(1)).await?;
     let advisory: Value = serde_json::from_slice(&api.next(&advisories).await?.payload)?;
     assert_eq!(advisory["type"], "io.nats.jetstream.advisory.v1.max_deliver");
     assert_eq!(
@@ -181,10 +187,10 @@ async fn the_last_delivery_is_announced() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_an_acknowledgement_took_is_announced_where_that_is_wanted() -> Result<()> {
-    let (_server, mut api) = prepared(1, json!({"sample_freq": "100%"})).await?;
+async fn sample_freq_publishes_ack_latency_metrics() -> Result<()> {
+    let (_server, mut api) = start_with_consumer(1, json!({"sample_freq": "100%"})).await?;
     let metrics = api.subscribe("$JS.EVENT.METRIC.CONSUMER.ACK.s.c").await?;
-    let (messages, _) = api.fetch("s", "c", request(1)).await?;
+    let (messages, _) = api.fetch("s", "c", pull_request(1)).await?;
     api.request(&messages[0].reply, &[], b"+ACK").await?;
     let metric: Value = serde_json::from_slice(&api.next(&metrics).await?.payload)?;
     assert_eq!(metric["type"], "io.nats.jetstream.metric.v1.consumer_ack");
@@ -198,12 +204,12 @@ async fn what_an_acknowledgement_took_is_announced_where_that_is_wanted() -> Res
 }
 
 #[tokio::test]
-async fn a_terminated_message_is_announced_and_gone() -> Result<()> {
-    let (_server, mut api) = prepared(2, json!({"ack_wait": SECOND / 5})).await?;
+async fn term_publishes_an_advisory_and_stops_redelivery() -> Result<()> {
+    let (_server, mut api) = start_with_consumer(2, json!({"ack_wait": SECOND / 5})).await?;
     let advisories = api
         .subscribe("$JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED.s.c")
         .await?;
-    let (messages, _) = api.fetch("s", "c", request(1)).await?;
+    let (messages, _) = api.fetch("s", "c", pull_request(1)).await?;
     api.request(&messages[0].reply, &[], b"+TERM no good").await?;
     let advisory: Value = serde_json::from_slice(&api.next(&advisories).await?.payload)?;
     assert_eq!(
@@ -211,18 +217,18 @@ async fn a_terminated_message_is_announced_and_gone() -> Result<()> {
         (&json!(1), &json!("no good"))
     );
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let (next, _) = api.fetch("s", "c", request(1)).await?;
+    let (next, _) = api.fetch("s", "c", pull_request(1)).await?;
     assert_eq!(
-        (next[0].text(), standing(&mut api).await?),
+        (next[0].text(), ack_state(&mut api).await?),
         ("2".to_owned(), (1, 0, 1))
     );
     Ok(())
 }
 
 #[tokio::test]
-async fn only_so_many_wait_for_acknowledgements() -> Result<()> {
-    let (_server, mut api) = prepared(10, json!({"max_ack_pending": 3})).await?;
-    let sid = api.pull("s", "c", request(10)).await?;
+async fn max_ack_pending_limits_deliveries() -> Result<()> {
+    let (_server, mut api) = start_with_consumer(10, json!({"max_ack_pending": 3})).await?;
+    let sid = api.pull("s", "c", pull_request(10)).await?;
     let mut messages = Vec::new();
     for _ in 0..3 {
         messages.push(api.next(&sid).await?);
@@ -241,9 +247,9 @@ async fn only_so_many_wait_for_acknowledgements() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_acknowledgement_can_ask_for_the_next() -> Result<()> {
-    let (_server, mut api) = prepared(3, json!({})).await?;
-    let (first, _) = api.fetch("s", "c", request(1)).await?;
+async fn ack_next_requests_the_next_message() -> Result<()> {
+    let (_server, mut api) = start_with_consumer(3, json!({})).await?;
+    let (first, _) = api.fetch("s", "c", pull_request(1)).await?;
     let inbox = api.subscribe("more").await?;
     let next = format!("PUB {} more 4\r\n+NXT\r\n", first[0].reply);
     api.send_raw(next.as_bytes()).await?;
@@ -253,14 +259,14 @@ async fn an_acknowledgement_can_ask_for_the_next() -> Result<()> {
     let next = format!("PUB {} more {}\r\n{batch}\r\n", second.reply, batch.len());
     api.send_raw(next.as_bytes()).await?;
     assert_eq!(api.next(&inbox).await?.text(), "3");
-    assert_eq!(standing(&mut api).await?, (1, 0, 2));
+    assert_eq!(ack_state(&mut api).await?, (1, 0, 2));
     Ok(())
 }
 
 #[tokio::test]
-async fn nonsense_is_no_acknowledgement() -> Result<()> {
-    let (_server, mut api) = prepared(2, json!({})).await?;
-    let (messages, _) = api.fetch("s", "c", request(2)).await?;
+async fn malformed_acks_are_ignored() -> Result<()> {
+    let (_server, mut api) = start_with_consumer(2, json!({})).await?;
+    let (messages, _) = api.fetch("s", "c", pull_request(2)).await?;
     let reply = messages[0].reply.clone();
     for subject in [
         reply.replace("$JS.ACK.s.c", "$JS.ACK.s.other"),
@@ -273,6 +279,6 @@ async fn nonsense_is_no_acknowledgement() -> Result<()> {
     }
     api.send(&reply, "what is this").await?;
     api.round_trip().await?;
-    assert_eq!(standing(&mut api).await?, (2, 0, 0));
+    assert_eq!(ack_state(&mut api).await?, (2, 0, 0));
     Ok(())
 }

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use mainstem_tests::jetstream::{Api, consumer_config, publication, start};
+use mainstem_tests::jetstream::{Api, consumer_config, encode_publish, start};
 use mainstem_tests::random::Random;
 use mainstem_tests::server::Server;
-use mainstem_tests::wire::PATIENCE;
+use mainstem_tests::wire::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -25,33 +25,38 @@ const CHURNERS: u64 = 6;
 
 /// Outcome of a pull request.
 #[derive(Debug, PartialEq, Eq)]
-enum End {
-    All,
+enum PullOutcome {
+    Complete,
     Status(u16),
 }
 
 /// Sends the subscription and the pull request in one write, then receives and acknowledges messages until the request ends.
-async fn pull(api: &mut Api, consumer: &str, request: Value, inbox: &str) -> Result<(Vec<u64>, End)> {
-    let sid = ask(api, consumer, &request, inbox).await?;
+async fn pull(api: &mut Api, consumer: &str, request: Value, inbox: &str) -> Result<(Vec<u64>, PullOutcome)> {
+    let sid = send_pull(api, consumer, &request, inbox).await?;
     collect(api, &sid, &request).await
 }
 
-async fn ask(api: &mut Api, consumer: &str, request: &Value, inbox: &str) -> Result<String> {
+async fn send_pull(api: &mut Api, consumer: &str, request: &Value, inbox: &str) -> Result<String> {
     let sid = format!("9{inbox}");
     let inbox = format!("_INBOX.churn.{inbox}");
     let mut bytes = format!("SUB {inbox} {sid}\r\n").into_bytes();
     let subject = format!("$JS.API.CONSUMER.MSG.NEXT.s.{consumer}");
-    bytes.extend(publication(&subject, &inbox, &[], request.to_string().as_bytes()));
+    bytes.extend(encode_publish(
+        &subject,
+        &inbox,
+        &[],
+        request.to_string().as_bytes(),
+    ));
     api.send_raw(&bytes).await?;
     Ok(sid)
 }
 
-async fn collect(api: &mut Api, sid: &str, request: &Value) -> Result<(Vec<u64>, End)> {
+async fn collect(api: &mut Api, sid: &str, request: &Value) -> Result<(Vec<u64>, PullOutcome)> {
     let batch = request["batch"].as_u64().unwrap_or(1);
     let mut sequences = Vec::new();
     let end = loop {
         if sequences.len() as u64 == batch {
-            break End::All;
+            break PullOutcome::Complete;
         }
         let message = api
             .next(sid)
@@ -63,7 +68,7 @@ async fn collect(api: &mut Api, sid: &str, request: &Value) -> Result<(Vec<u64>,
                 api.send(&message.reply, "+ACK").await?;
             }
             Some(100) => {}
-            Some(status) => break End::Status(status),
+            Some(status) => break PullOutcome::Status(status),
         }
     };
     api.unsubscribe(sid).await?;
@@ -71,7 +76,7 @@ async fn collect(api: &mut Api, sid: &str, request: &Value) -> Result<(Vec<u64>,
 }
 
 /// Returns a random pull request that always terminates.
-fn any_request(random: &mut Random) -> Value {
+fn random_request(random: &mut Random) -> Value {
     let batch = random.within(1..21);
     let expires = random.within(20..320) * MILLISECOND;
     match random.within(0..5) {
@@ -87,13 +92,13 @@ fn any_request(random: &mut Random) -> Value {
 struct Churn {
     server: Server,
     /// Number of messages received across all consumers.
-    arrived: AtomicU64,
-    over: AtomicBool,
+    received: AtomicU64,
+    finished: AtomicBool,
 }
 
 impl Churn {
-    fn is_over(&self) -> bool {
-        self.over.load(Ordering::Relaxed)
+    fn is_finished(&self) -> bool {
+        self.finished.load(Ordering::Relaxed)
     }
 
     /// Pulls from a durable consumer until the test ends. Returns the consumer's number and the sequences that this client
@@ -101,23 +106,23 @@ impl Churn {
     async fn client(self: Arc<Self>, consumer: u64, client: u64) -> Result<(u64, Vec<u64>)> {
         let mut random = Random::new(consumer * 100 + client);
         let mut api = Api::open(&self.server).await?;
-        let (mut mine, mut number) = (Vec::new(), 0);
-        while !self.is_over() {
+        let (mut client_sequences, mut number) = (Vec::new(), 0);
+        while !self.is_finished() {
             number += 1;
             let inbox = format!("1{consumer}{client}0{number}");
             let (sequences, _) = pull(
                 &mut api,
                 &format!("c{consumer}"),
-                any_request(&mut random),
+                random_request(&mut random),
                 &inbox,
             )
             .await?;
-            self.arrived.fetch_add(sequences.len() as u64, Ordering::Relaxed);
-            mine.extend(sequences);
+            self.received.fetch_add(sequences.len() as u64, Ordering::Relaxed);
+            client_sequences.extend(sequences);
         }
         // The round trip ensures that the broker has read all acks.
         api.round_trip().await?;
-        Ok((consumer, mine))
+        Ok((consumer, client_sequences))
     }
 
     /// Repeatedly creates a consumer, sends it pull requests, and deletes it while they are pending.
@@ -125,17 +130,17 @@ impl Churn {
         let mut random = Random::new(1000 + churner);
         let mut api = Api::open(&self.server).await?;
         let mut number = 0;
-        while !self.is_over() {
+        while !self.is_finished() {
             number += 1;
             // Reuse consumer names.
             let name = format!("e{churner}{}", random.within(0..2));
             let config = json!({"ack_policy": "explicit", "filter_subject": "s.nobody"});
             let create = format!("CONSUMER.CREATE.s.{name}");
-            api.done(&create, &consumer_config("s", &name, config)).await?;
+            api.call_ok(&create, &consumer_config("s", &name, config)).await?;
             let request = json!({"batch": 3, "expires": 30_000 * MILLISECOND});
-            let waiting = ask(&mut api, &name, &request, &format!("2{churner}0{number}")).await?;
-            let other = any_request(&mut random);
-            let also = ask(&mut api, &name, &other, &format!("3{churner}0{number}")).await?;
+            let waiting = send_pull(&mut api, &name, &request, &format!("2{churner}0{number}")).await?;
+            let other = random_request(&mut random);
+            let second = send_pull(&mut api, &name, &other, &format!("3{churner}0{number}")).await?;
             if random.chance(50) {
                 let info = api.consumer_info("s", &name).await?;
                 ensure!(
@@ -143,15 +148,15 @@ impl Churn {
                     "a request is lost: {info}"
                 );
             }
-            api.done(&format!("CONSUMER.DELETE.s.{name}"), &Value::Null)
+            api.call_ok(&format!("CONSUMER.DELETE.s.{name}"), &Value::Null)
                 .await?;
             // This request races with the removal of the consumer, and must terminate either way.
-            let late = ask(&mut api, &name, &other, &format!("4{churner}0{number}")).await?;
+            let late = send_pull(&mut api, &name, &other, &format!("4{churner}0{number}")).await?;
             let (none, end) = collect(&mut api, &waiting, &request).await?;
-            ensure!(none.is_empty() && end == End::Status(409), "{end:?}");
-            for sid in [also, late] {
+            ensure!(none.is_empty() && end == PullOutcome::Status(409), "{end:?}");
+            for sid in [second, late] {
                 match collect(&mut api, &sid, &other).await? {
-                    (none, End::Status(_)) if none.is_empty() => {}
+                    (none, PullOutcome::Status(_)) if none.is_empty() => {}
                     unexpected => bail!("{other} ended with {unexpected:?}"),
                 }
             }
@@ -175,13 +180,13 @@ impl Churn {
         let (mut before, mut since) = (0, Instant::now());
         while before < MESSAGES * CONSUMERS {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            let arrived = self.arrived.load(Ordering::Relaxed);
+            let arrived = self.received.load(Ordering::Relaxed);
             if arrived > before {
                 (before, since) = (arrived, Instant::now());
             }
-            ensure!(since.elapsed() < PATIENCE, "only {arrived} messages arrived");
+            ensure!(since.elapsed() < WAIT_TIMEOUT, "only {arrived} messages arrived");
         }
-        self.over.store(true, Ordering::Relaxed);
+        self.finished.store(true, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -200,8 +205,8 @@ async fn every_request_ends_and_every_message_arrives() -> Result<()> {
     }
     let churn = Arc::new(Churn {
         server,
-        arrived: AtomicU64::new(0),
-        over: AtomicBool::new(false),
+        received: AtomicU64::new(0),
+        finished: AtomicBool::new(false),
     });
     let mut others = JoinSet::new();
     let mut clients = JoinSet::new();
@@ -215,19 +220,19 @@ async fn every_request_ends_and_every_message_arrives() -> Result<()> {
         }
     }
     let mut arrived: Vec<BTreeSet<u64>> = vec![BTreeSet::new(); CONSUMERS as usize];
-    let mut twice = 0;
+    let mut duplicates = 0;
     while let Some(ended) = others.join_next().await {
         ended??;
     }
     while let Some(ended) = clients.join_next().await {
-        let (consumer, mine) = ended??;
-        for seq in mine {
-            twice += u64::from(!arrived[consumer as usize].insert(seq));
+        let (consumer, client_sequences) = ended??;
+        for seq in client_sequences {
+            duplicates += u64::from(!arrived[consumer as usize].insert(seq));
         }
     }
     let counts: Vec<usize> = arrived.iter().map(BTreeSet::len).collect();
     assert_eq!(counts, vec![MESSAGES as usize; CONSUMERS as usize]);
-    assert_eq!(twice, 0, "messages that came twice");
+    assert_eq!(duplicates, 0, "messages that came twice");
     for consumer in 0..CONSUMERS {
         let info = api.consumer_info("s", &format!("c{consumer}")).await?;
         assert_eq!(
@@ -240,7 +245,7 @@ async fn every_request_ends_and_every_message_arrives() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_end_also_when_their_stream_goes_at_that_moment() -> Result<()> {
+async fn pull_requests_end_when_racing_with_stream_deletion() -> Result<()> {
     const ROUNDS: u64 = 30;
     const REQUESTS: u64 = 20;
     let server = start("")?;
@@ -250,16 +255,16 @@ async fn requests_end_also_when_their_stream_goes_at_that_moment() -> Result<()>
         api.stream("s", json!({"storage": "memory"})).await?;
         api.consumer("s", "c", json!({"ack_policy": "explicit"})).await?;
         let request = json!({"batch": 1, "expires": 60_000 * MILLISECOND});
-        let deleted = other.ask("$JS.API.STREAM.DELETE.s", &[], b"").await?;
+        let deleted = other.send_request("$JS.API.STREAM.DELETE.s", &[], b"").await?;
         let mut sids = Vec::new();
         for number in 0..REQUESTS {
-            sids.push(ask(&mut api, "c", &request, &format!("5{round}0{number}")).await?);
+            sids.push(send_pull(&mut api, "c", &request, &format!("5{round}0{number}")).await?);
         }
-        other.answer(&deleted).await?;
+        other.await_response(&deleted).await?;
         for sid in sids {
             let (none, end) = collect(&mut api, &sid, &request).await?;
             ensure!(
-                none.is_empty() && matches!(end, End::Status(409 | 503)),
+                none.is_empty() && matches!(end, PullOutcome::Status(409 | 503)),
                 "{end:?}"
             );
         }

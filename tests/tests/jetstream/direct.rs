@@ -5,7 +5,7 @@ use mainstem_tests::jetstream::{Api, start};
 use serde_json::json;
 
 #[tokio::test]
-async fn a_batch_is_complete_however_long_and_large() -> Result<()> {
+async fn a_direct_get_batch_returns_many_and_large_messages() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"allow_direct": true})).await?;

@@ -2,13 +2,13 @@
 //! linking one per module takes longer than running them.
 
 mod accounts;
-mod acknowledged;
 mod acks;
+mod bad_input;
 mod churn;
 mod direct;
-mod mistakes;
+mod durability;
 mod older;
-mod pace;
+mod pacing;
 mod pull;
 mod push;
 mod retention;

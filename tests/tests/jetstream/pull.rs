@@ -5,14 +5,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::jetstream::{Api, consumer_config, numbers, start, texts};
 use mainstem_tests::watch;
-use mainstem_tests::wire::PATIENCE;
+use mainstem_tests::wire::WAIT_TIMEOUT;
 use serde_json::json;
 use tokio::time::timeout;
 
 const SECOND: u64 = 1_000_000_000;
 
 #[tokio::test]
-async fn requests_end_as_they_said() -> Result<()> {
+async fn pull_requests_honor_batch_no_wait_and_expires() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -41,7 +41,7 @@ async fn requests_end_as_they_said() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_expired_request_says_what_is_left_of_it() -> Result<()> {
+async fn an_expired_pull_reports_its_pending_messages_and_bytes() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -82,7 +82,7 @@ async fn a_request_can_be_bounded_in_bytes() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_waiting_request_hears_heartbeats() -> Result<()> {
+async fn a_waiting_pull_receives_heartbeats() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -90,8 +90,11 @@ async fn a_waiting_request_hears_heartbeats() -> Result<()> {
     let request = json!({"batch": 1, "expires": 20 * SECOND, "idle_heartbeat": SECOND / 4});
     let sid = api.pull("s", "c", request).await?;
     for _ in 0..3 {
-        let beat = api.next(&sid).await?;
-        assert_eq!((beat.status(), beat.description()), (Some(100), "Idle Heartbeat"));
+        let heartbeat = api.next(&sid).await?;
+        assert_eq!(
+            (heartbeat.status(), heartbeat.description()),
+            (Some(100), "Idle Heartbeat")
+        );
     }
     api.stored("s.a", "x").await?;
     let mut message = api.next(&sid).await?;
@@ -103,7 +106,7 @@ async fn a_waiting_request_hears_heartbeats() -> Result<()> {
 }
 
 #[tokio::test]
-async fn bad_requests_are_told_so() -> Result<()> {
+async fn invalid_pull_requests_get_an_error_status() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -119,9 +122,9 @@ async fn bad_requests_are_told_so() -> Result<()> {
         ),
         (json!({"batch": 1, "idle_heartbeat": SECOND}), 400),
     ];
-    for (request, wanted) in bad {
+    for (request, expected) in bad {
         let (none, status) = api.fetch("s", "c", request.clone()).await?;
-        assert_eq!((none.len(), status), (0, wanted), "{request}");
+        assert_eq!((none.len(), status), (0, expected), "{request}");
     }
     let first = api
         .pull("s", "c", json!({"batch": 1, "expires": 10 * SECOND}))
@@ -132,10 +135,10 @@ async fn bad_requests_are_told_so() -> Result<()> {
     assert_eq!(status, 409, "one too many waits");
     api.stored("s.a", "x").await?;
     assert_eq!(api.next(&first).await?.text(), "x");
-    let nobody = api
+    let no_responders = api
         .request("$JS.API.CONSUMER.MSG.NEXT.s.missing", &[], b"")
         .await?;
-    assert_eq!(nobody.status(), Some(503));
+    assert_eq!(no_responders.status(), Some(503));
     Ok(())
 }
 
@@ -148,14 +151,14 @@ async fn a_deleted_consumer_ends_its_requests() -> Result<()> {
     let sid = api
         .pull("s", "c", json!({"batch": 1, "expires": 20 * SECOND}))
         .await?;
-    api.done("CONSUMER.DELETE.s.c", &json!(null)).await?;
+    api.call_ok("CONSUMER.DELETE.s.c", &json!(null)).await?;
     let end = api.next(&sid).await?;
     assert_eq!((end.status(), end.description()), (Some(409), "Consumer Deleted"));
     Ok(())
 }
 
 #[tokio::test]
-async fn requests_share_what_comes() -> Result<()> {
+async fn waiting_pulls_share_new_messages() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -173,28 +176,29 @@ async fn requests_share_what_comes() -> Result<()> {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     api.fill("s.a", 100).await?;
-    let mut got = Vec::new();
+    let mut received = Vec::new();
     for (other, sid) in &mut others {
         for _ in 0..25 {
-            got.push(other.next(sid).await?.delivery(3)?);
+            received.push(other.next(sid).await?.delivery(3)?);
         }
     }
-    got.sort_unstable();
-    assert_eq!(got, (1..=100).collect::<Vec<u64>>());
+    received.sort_unstable();
+    assert_eq!(received, (1..=100).collect::<Vec<u64>>());
     Ok(())
 }
 
 #[tokio::test]
-async fn a_requester_that_left_gets_nothing() -> Result<()> {
+async fn a_disconnected_requester_gets_no_deliveries() -> Result<()> {
     let server = start("http: \"127.0.0.1:-1\"")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
     api.consumer("s", "c", json!({"ack_policy": "explicit"})).await?;
-    let mut gone = Api::open(&server).await?;
-    gone.pull("s", "c", json!({"batch": 10, "expires": 60 * SECOND}))
+    let mut departed = Api::open(&server).await?;
+    departed
+        .pull("s", "c", json!({"batch": 10, "expires": 60 * SECOND}))
         .await?;
-    gone.round_trip().await?;
-    drop(gone);
+    departed.round_trip().await?;
+    drop(departed);
     watch::until(&server, "/varz", |varz| varz["connections"] == 1).await?;
     api.fill("s.a", 3).await?;
     let (messages, _) = api
@@ -209,20 +213,21 @@ async fn a_requester_that_left_gets_nothing() -> Result<()> {
 }
 
 #[tokio::test]
-async fn pending_is_exact_for_every_filter() -> Result<()> {
+async fn num_pending_is_exact_for_every_filter() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
     for number in 0..300 {
-        api.ask(&format!("s.{}.{}", number % 3, number % 7), &[], b"x")
+        api.send_request(&format!("s.{}.{}", number % 3, number % 7), &[], b"x")
             .await?;
     }
     api.until_state("s", |state| state["messages"] == 300).await?;
     for seq in [1, 4, 100, 300] {
-        api.done("STREAM.MSG.DELETE.s", &json!({"seq": seq})).await?;
+        api.call_ok("STREAM.MSG.DELETE.s", &json!({"seq": seq})).await?;
     }
     let left: Vec<u64> = (1..=300).filter(|seq| ![1, 4, 100, 300].contains(seq)).collect();
-    let matching = |holds: &dyn Fn(u64) -> bool| left.iter().filter(|seq| holds(**seq - 1)).count() as u64;
+    let matching =
+        |predicate: &dyn Fn(u64) -> bool| left.iter().filter(|seq| predicate(**seq - 1)).count() as u64;
     let filters = [
         (json!(["s.0.*"]), matching(&|number| number % 3 == 0)),
         (json!(["s.*.5"]), matching(&|number| number % 7 == 5)),
@@ -233,20 +238,20 @@ async fn pending_is_exact_for_every_filter() -> Result<()> {
         (json!(["other.>"]), 0),
         (json!([">"]), left.len() as u64),
     ];
-    for (number, (filter, wanted)) in filters.into_iter().enumerate() {
+    for (number, (filter, expected)) in filters.into_iter().enumerate() {
         let name = format!("c{number}");
         let config = json!({"ack_policy": "explicit", "filter_subjects": filter});
         let info = api.consumer("s", &name, config).await?;
-        assert_eq!(info["num_pending"], wanted, "{filter}");
-        if wanted == 0 {
+        assert_eq!(info["num_pending"], expected, "{filter}");
+        if expected == 0 {
             continue;
         }
         let (messages, _) = api
-            .fetch("s", &name, json!({"batch": wanted, "expires": 10 * SECOND}))
+            .fetch("s", &name, json!({"batch": expected, "expires": 10 * SECOND}))
             .await?;
         let mut before = 0;
-        for (place, message) in messages.iter().enumerate() {
-            assert_eq!(message.delivery(6)?, wanted - 1 - place as u64, "{filter}");
+        for (index, message) in messages.iter().enumerate() {
+            assert_eq!(message.delivery(6)?, expected - 1 - index as u64, "{filter}");
             let seq = message.delivery(3)?;
             ensure!(seq > before, "{filter}: {seq} after {before}");
             before = seq;
@@ -257,36 +262,36 @@ async fn pending_is_exact_for_every_filter() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_consumer_without_use_goes_away() -> Result<()> {
+async fn an_ephemeral_consumer_is_deleted_after_its_inactive_threshold() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
     let config = json!({"ack_policy": "explicit", "inactive_threshold": 2 * SECOND});
     let body = json!({"stream_name": "s", "config": config});
-    let made = api.done("CONSUMER.CREATE.s", &body).await?;
-    let name = made["name"].as_str().context("a generated name")?.to_owned();
+    let created = api.call_ok("CONSUMER.CREATE.s", &body).await?;
+    let name = created["name"].as_str().context("a generated name")?.to_owned();
     ensure!(
-        made["config"]["name"].is_null(),
-        "a name that nobody gave: {made}"
+        created["config"]["name"].is_null(),
+        "a name that nobody gave: {created}"
     );
     for _ in 0..3 {
         api.fetch("s", &name, json!({"batch": 1, "expires": SECOND}))
             .await?;
     }
     api.consumer_info("s", &name).await?;
-    let gone = async {
+    let deleted = async {
         let info = format!("CONSUMER.INFO.s.{name}");
-        while api.refused(10014, &info, &json!(null)).await.is_err() {
+        while api.call_refused(10014, &info, &json!(null)).await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(PATIENCE, gone).await.context("it stays")?;
+    timeout(WAIT_TIMEOUT, deleted).await.context("it stays")?;
     let durable = consumer_config(
         "s",
         "kept",
         json!({"durable_name": "kept", "ack_policy": "explicit"}),
     );
-    api.done("CONSUMER.CREATE.s.kept", &durable).await?;
+    api.call_ok("CONSUMER.CREATE.s.kept", &durable).await?;
     assert_eq!(api.state("s").await?["consumer_count"], 1);
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::jetstream::{Api, consumer_config, numbers, start};
-use mainstem_tests::wire::{Message, PATIENCE};
+use mainstem_tests::wire::{Message, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
 const SECOND: u64 = 1_000_000_000;
@@ -42,21 +42,21 @@ async fn delivery_waits_for_a_subscriber() -> Result<()> {
     );
     ensure!(info["push_bound"].as_bool() != Some(true), "{info}");
     let sid = api.subscribe("d").await?;
-    for wanted in numbers(1..=3) {
+    for expected in numbers(1..=3) {
         let message = api.next(&sid).await?;
-        assert_eq!((message.text(), message.subject.as_str()), (wanted, "s.a"));
+        assert_eq!((message.text(), message.subject.as_str()), (expected, "s.a"));
     }
     assert_eq!(api.consumer_info("s", "c").await?["push_bound"], true);
     api.unsubscribe(&sid).await?;
     api.round_trip().await?;
     api.stored("s.a", "4").await?;
-    let again = api.subscribe("d").await?;
-    assert_eq!(api.next(&again).await?.text(), "4");
+    let new_sid = api.subscribe("d").await?;
+    assert_eq!(api.next(&new_sid).await?.text(), "4");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_delivery_group_shares() -> Result<()> {
+async fn a_deliver_group_shares_messages_among_its_members() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -70,19 +70,19 @@ async fn a_delivery_group_shares() -> Result<()> {
     let config = json!({"deliver_subject": "d", "deliver_group": "workers", "ack_policy": "none"});
     api.consumer("s", "c", config).await?;
     api.fill("s.a", 90).await?;
-    let (mut got, mut shares) = (Vec::new(), [0; 3]);
-    let deadline = Instant::now() + PATIENCE;
-    while got.len() < 90 && Instant::now() < deadline {
+    let (mut received, mut shares) = (Vec::new(), [0; 3]);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while received.len() < 90 && Instant::now() < deadline {
         for (member, share) in members.iter_mut().zip(&mut shares) {
             while let Some(message) = member.next_within("900", Duration::from_millis(500)).await? {
-                got.push(message.delivery(3)?);
+                received.push(message.delivery(3)?);
                 *share += 1;
             }
         }
     }
     ensure!(!shares.contains(&0), "a member got nothing: {shares:?}");
-    got.sort_unstable();
-    assert_eq!(got, (1..=90).collect::<Vec<u64>>());
+    received.sort_unstable();
+    assert_eq!(received, (1..=90).collect::<Vec<u64>>());
     Ok(())
 }
 
@@ -95,57 +95,65 @@ async fn an_idle_consumer_sends_heartbeats() -> Result<()> {
     let sid = api.subscribe("d").await?;
     let config = json!({"deliver_subject": "d", "ack_policy": "none", "idle_heartbeat": SECOND / 4});
     api.consumer("s", "c", config).await?;
-    for wanted in numbers(1..=2) {
-        assert_eq!(next_message(&mut api, &sid).await?.text(), wanted);
+    for expected in numbers(1..=2) {
+        assert_eq!(next_message(&mut api, &sid).await?.text(), expected);
     }
-    let beat = api.next(&sid).await?;
-    assert_eq!((beat.status(), beat.description()), (Some(100), "Idle Heartbeat"));
+    let heartbeat = api.next(&sid).await?;
     assert_eq!(
-        (beat.header("Nats-Last-Consumer"), beat.header("Nats-Last-Stream")),
+        (heartbeat.status(), heartbeat.description()),
+        (Some(100), "Idle Heartbeat")
+    );
+    assert_eq!(
+        (
+            heartbeat.header("Nats-Last-Consumer"),
+            heartbeat.header("Nats-Last-Stream")
+        ),
         (Some("2"), Some("2"))
     );
     Ok(())
 }
 
 #[tokio::test]
-async fn flow_control_holds_a_consumer_back() -> Result<()> {
+async fn flow_control_pauses_delivery_until_the_client_replies() -> Result<()> {
     const COUNT: u64 = 4000;
     let server = start("")?;
-    let mut api = Api::filled(&server, COUNT).await?;
+    let mut api = Api::with_filled_stream(&server, COUNT).await?;
     let sid = api.subscribe("d").await?;
     let config = json!({
         "deliver_subject": "d", "ack_policy": "none", "flow_control": true, "idle_heartbeat": 5 * SECOND,
     });
     api.consumer("s", "c", config).await?;
-    let mut got = 0;
-    let mut asked = Vec::new();
+    let mut received = 0;
+    let mut flow_control_replies = Vec::new();
     while let Some(message) = api.next_within(&sid, Duration::from_millis(1500)).await? {
         match message.status() {
-            None => got += 1,
-            Some(_) => asked.push(message.reply),
+            None => received += 1,
+            Some(_) => flow_control_replies.push(message.reply),
         }
     }
-    ensure!(got < COUNT, "all {got} came at once");
-    let reply = asked.pop().context("nobody asked for a sign of life")?;
+    ensure!(received < COUNT, "all {received} came at once");
+    let reply = flow_control_replies
+        .pop()
+        .context("nobody asked for a sign of life")?;
     ensure!(!reply.is_empty(), "a heartbeat instead");
     api.send(&reply, "").await?;
-    while got < COUNT {
+    while received < COUNT {
         let message = next_message(&mut api, &sid).await?;
-        got += 1;
-        assert_eq!(message.delivery(3)?, got);
+        received += 1;
+        assert_eq!(message.delivery(3)?, received);
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_consumer_begins_where_its_policy_says() -> Result<()> {
+async fn deliver_policy_selects_the_start_sequence() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
     for subject in ["s.a", "s.b", "s.a"] {
         api.stored(subject, "old").await?;
     }
-    let third = api.done("STREAM.MSG.GET.s", &json!({"seq": 3})).await?;
+    let third = api.call_ok("STREAM.MSG.GET.s", &json!({"seq": 3})).await?;
     let time = third["message"]["time"].as_str().context("a time")?.to_owned();
     api.stored("s.b", "old").await?;
     let policies = [
@@ -170,17 +178,17 @@ async fn a_consumer_begins_where_its_policy_says() -> Result<()> {
             vec![3, 4, 5],
         ),
     ];
-    let mut wanted = BTreeMap::new();
+    let mut expected = BTreeMap::new();
     for (number, (mut config, sequences)) in policies.into_iter().enumerate() {
         let name = format!("c{number}");
         config["deliver_subject"] = format!("d.{name}").into();
         config["ack_policy"] = "none".into();
         let sid = api.subscribe(&format!("d.{name}")).await?;
         api.consumer("s", &name, config.clone()).await?;
-        wanted.insert(sid, (config, sequences));
+        expected.insert(sid, (config, sequences));
     }
     api.stored("s.b", "new").await?;
-    for (sid, (config, sequences)) in wanted {
+    for (sid, (config, sequences)) in expected {
         for seq in sequences {
             let message = api.next(&sid).await.with_context(|| format!("{config}, {seq}"))?;
             assert_eq!(message.delivery(3)?, seq, "{config}");
@@ -194,7 +202,7 @@ async fn a_consumer_begins_where_its_policy_says() -> Result<()> {
 }
 
 #[tokio::test]
-async fn headers_alone_tell_the_size() -> Result<()> {
+async fn headers_only_delivery_reports_the_payload_size() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -212,11 +220,11 @@ async fn headers_alone_tell_the_size() -> Result<()> {
 }
 
 #[tokio::test]
-async fn unfit_consumers_are_refused() -> Result<()> {
+async fn invalid_consumer_configs_are_refused() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
-    let unfit: [(u64, Value); 7] = [
+    let invalid: [(u64, Value); 7] = [
         (
             10094,
             json!({"deliver_policy": "by_start_sequence", "ack_policy": "none"}),
@@ -246,10 +254,10 @@ async fn unfit_consumers_are_refused() -> Result<()> {
             json!({"ack_policy": "none", "filter_subjects": ["s.a"], "filter_subject": "s.b"}),
         ),
     ];
-    for (err_code, config) in unfit {
+    for (err_code, config) in invalid {
         let body = consumer_config("s", "c", config);
-        let answer = api.call("CONSUMER.CREATE.s.c", &body).await?;
-        assert_eq!(answer["error"]["err_code"], err_code, "{body}: {answer}");
+        let response = api.call("CONSUMER.CREATE.s.c", &body).await?;
+        assert_eq!(response["error"]["err_code"], err_code, "{body}: {response}");
     }
     assert_eq!(api.state("s").await?["consumer_count"], 0);
     Ok(())

@@ -5,7 +5,7 @@ use mainstem_tests::jetstream::{Api, consumer_config, numbers, start};
 use serde_json::json;
 
 #[tokio::test]
-async fn a_work_queue_forgets_what_is_acknowledged() -> Result<()> {
+async fn a_work_queue_removes_acknowledged_messages() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("q", json!({"retention": "workqueue"})).await?;
@@ -32,7 +32,7 @@ async fn consumers_of_a_work_queue_do_not_overlap() -> Result<()> {
         (10101, json!({"ack_policy": "explicit", "deliver_policy": "new"})),
     ];
     for (err_code, config) in refused {
-        api.refused(
+        api.call_refused(
             err_code,
             "CONSUMER.CREATE.q.w",
             &consumer_config("q", "w", config),
@@ -56,9 +56,10 @@ async fn consumers_of_a_work_queue_do_not_overlap() -> Result<()> {
         "c",
         json!({"ack_policy": "explicit", "filter_subject": "q.*"}),
     );
-    api.refused(10100, "CONSUMER.CREATE.q.c", &overlapping).await?;
+    api.call_refused(10100, "CONSUMER.CREATE.q.c", &overlapping)
+        .await?;
     let all = consumer_config("q", "d", json!({"ack_policy": "explicit"}));
-    api.refused(10099, "CONSUMER.CREATE.q.d", &all).await?;
+    api.call_refused(10099, "CONSUMER.CREATE.q.d", &all).await?;
     api.stored("q.a", "1").await?;
     api.stored("q.b", "2").await?;
     assert_eq!(api.consume("q", "b", 1).await?, ["2"]);
@@ -68,7 +69,7 @@ async fn consumers_of_a_work_queue_do_not_overlap() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_stream_of_interest_waits_for_every_consumer() -> Result<()> {
+async fn an_interest_stream_keeps_messages_until_every_consumer_acks() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("i", json!({"retention": "interest"})).await?;
@@ -99,7 +100,7 @@ async fn a_stream_of_interest_waits_for_every_consumer() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_deleted_consumer_needs_nothing() -> Result<()> {
+async fn deleting_a_consumer_releases_its_interest() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("i", json!({"retention": "interest"})).await?;
@@ -109,7 +110,7 @@ async fn a_deleted_consumer_needs_nothing() -> Result<()> {
     api.fill("i.a", 4).await?;
     api.consume("i", "one", 3).await?;
     assert_eq!(api.state("i").await?["messages"], 4);
-    api.done("CONSUMER.DELETE.i.two", &json!(null)).await?;
+    api.call_ok("CONSUMER.DELETE.i.two", &json!(null)).await?;
     let state = api.until_state("i", |state| state["messages"] == 1).await?;
     assert_eq!(state["first_seq"], 4);
     Ok(())

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 /// JetStream error code for a publish that exceeds the stream's limits.
 const STORE_FAILED: u64 = 10077;
 
-fn range(state: &Value) -> (u64, u64, u64) {
+fn count_and_range(state: &Value) -> (u64, u64, u64) {
     let number = |name: &str| state[name].as_u64().unwrap_or(u64::MAX);
     (number("messages"), number("first_seq"), number("last_seq"))
 }
@@ -25,7 +25,7 @@ async fn refusal(api: &mut Api, subject: &str, payload: &[u8]) -> Result<(u64, S
 }
 
 #[tokio::test]
-async fn the_oldest_message_makes_room() -> Result<()> {
+async fn discard_old_evicts_the_oldest_message() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     for (name, limit) in [
@@ -35,17 +35,17 @@ async fn the_oldest_message_makes_room() -> Result<()> {
         api.stream(name, limit).await?;
         api.fill(&format!("{name}.a"), 10).await?;
         let state = api.state(name).await?;
-        let (messages, first, last) = range(&state);
+        let (messages, first, last) = count_and_range(&state);
         ensure!((1..=4).contains(&messages) && last == 10, "{name}: {state}");
         assert_eq!(first, last - messages + 1, "{name}: {state}");
         ensure!(name != "bytes" || state["bytes"].as_u64() <= Some(150), "{state}");
     }
-    assert_eq!(range(&api.state("messages").await?), (3, 8, 10));
+    assert_eq!(count_and_range(&api.state("messages").await?), (3, 8, 10));
     Ok(())
 }
 
 #[tokio::test]
-async fn a_full_stream_refuses_what_is_new() -> Result<()> {
+async fn discard_new_refuses_publishes_to_a_full_stream() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     let limits = [
@@ -72,8 +72,8 @@ async fn a_full_stream_refuses_what_is_new() -> Result<()> {
             refusal(&mut api, &subject, b"1").await?,
             (STORE_FAILED, text.to_owned())
         );
-        assert_eq!(range(&api.state(name).await?), (stored, 1, stored));
-        api.done(&format!("STREAM.MSG.DELETE.{name}"), &json!({"seq": 1}))
+        assert_eq!(count_and_range(&api.state(name).await?), (stored, 1, stored));
+        api.call_ok(&format!("STREAM.MSG.DELETE.{name}"), &json!({"seq": 1}))
             .await?;
         assert_eq!(
             api.stored(&subject, "1").await?,
@@ -85,7 +85,7 @@ async fn a_full_stream_refuses_what_is_new() -> Result<()> {
 }
 
 #[tokio::test]
-async fn each_subject_has_its_limit() -> Result<()> {
+async fn max_msgs_per_subject_is_enforced() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("old", json!({"max_msgs_per_subject": 2})).await?;
@@ -93,7 +93,7 @@ async fn each_subject_has_its_limit() -> Result<()> {
         api.stored(subject, "x").await?;
     }
     let info = api
-        .done(
+        .call_ok(
             "STREAM.INFO.old",
             &json!({"subjects_filter": ">", "deleted_details": true}),
         )
@@ -102,7 +102,7 @@ async fn each_subject_has_its_limit() -> Result<()> {
         info["state"]["subjects"],
         json!({"old.a": 2, "old.b": 1, "old.c": 1})
     );
-    assert_eq!(range(&info["state"]), (4, 2, 6));
+    assert_eq!(count_and_range(&info["state"]), (4, 2, 6));
     assert_eq!(info["state"]["deleted"], json!([3]));
 
     let config =
@@ -129,27 +129,27 @@ async fn old_messages_expire() -> Result<()> {
         )
         .await?;
         api.fill(&format!("{storage}.a"), 5).await?;
-        assert_eq!(range(&api.state(storage).await?), (5, 1, 5));
+        assert_eq!(count_and_range(&api.state(storage).await?), (5, 1, 5));
         let state = api.until_state(storage, |state| state["messages"] == 0).await?;
-        assert_eq!(range(&state), (0, 6, 5));
+        assert_eq!(count_and_range(&state), (0, 6, 5));
         assert_eq!(api.stored(&format!("{storage}.a"), "x").await?, 6);
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_message_has_its_limit() -> Result<()> {
+async fn max_msg_size_is_enforced() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"max_msg_size": 10})).await?;
     api.stored("s.a", "0123456789").await?;
     assert_eq!(refusal(&mut api, "s.a", b"0123456789a").await?.0, 10054);
-    assert_eq!(range(&api.state("s").await?), (1, 1, 1));
+    assert_eq!(count_and_range(&api.state("s").await?), (1, 1, 1));
     Ok(())
 }
 
 #[tokio::test]
-async fn a_message_id_counts_once_within_the_window() -> Result<()> {
+async fn message_ids_are_deduplicated_within_the_window() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"duplicate_window": 3_000_000_000_u64}))
@@ -165,7 +165,7 @@ async fn a_message_id_counts_once_within_the_window() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_is_expected_must_hold() -> Result<()> {
+async fn nats_expected_headers_are_enforced() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -182,13 +182,13 @@ async fn what_is_expected_must_hold() -> Result<()> {
         let ack = api.put("s.a", &[(name, value)], "x").await?;
         assert_eq!(ack["error"]["err_code"], err_code, "{name}: {ack}");
     }
-    let taken = [
+    let accepted = [
         ("s.a", "Nats-Expected-Stream", "s"),
         ("s.a", "Nats-Expected-Last-Sequence", "3"),
         ("s.a", "Nats-Expected-Last-Subject-Sequence", "4"),
         ("s.new", "Nats-Expected-Last-Subject-Sequence", "0"),
     ];
-    for (seq, (subject, name, value)) in (3..).zip(taken) {
+    for (seq, (subject, name, value)) in (3..).zip(accepted) {
         let ack = api.put(subject, &[(name, value)], "x").await?;
         assert_eq!(ack["seq"], seq, "{name}: {ack}");
     }
@@ -201,16 +201,16 @@ async fn what_is_expected_must_hold() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_rollup_replaces_what_was_before() -> Result<()> {
+async fn a_rollup_replaces_earlier_messages() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"allow_rollup_hdrs": true})).await?;
     api.fill("s.a", 3).await?;
     api.fill("s.b", 3).await?;
     api.put("s.a", &[("Nats-Rollup", "sub")], "x").await?;
-    assert_eq!(range(&api.state("s").await?), (4, 4, 7));
+    assert_eq!(count_and_range(&api.state("s").await?), (4, 4, 7));
     api.put("s.a", &[("Nats-Rollup", "all")], "x").await?;
-    assert_eq!(range(&api.state("s").await?), (1, 8, 8));
+    assert_eq!(count_and_range(&api.state("s").await?), (1, 8, 8));
     api.stream("plain", json!({})).await?;
     let ack = api.put("plain.a", &[("Nats-Rollup", "sub")], "x").await?;
     assert_eq!(ack["error"]["err_code"], 10111, "{ack}");
@@ -218,7 +218,7 @@ async fn a_rollup_replaces_what_was_before() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_purge_removes_what_it_names() -> Result<()> {
+async fn a_purge_honors_filter_seq_and_keep() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -234,11 +234,11 @@ async fn a_purge_removes_what_it_names() -> Result<()> {
         (Value::Null, 2, (0, 11, 10)),
     ];
     for (request, purged, left) in steps {
-        let answer = api.done("STREAM.PURGE.s", &request).await?;
-        assert_eq!(answer["purged"], purged, "{request}");
-        assert_eq!(range(&api.state("s").await?), left, "{request}");
+        let response = api.call_ok("STREAM.PURGE.s", &request).await?;
+        assert_eq!(response["purged"], purged, "{request}");
+        assert_eq!(count_and_range(&api.state("s").await?), left, "{request}");
     }
-    api.refused(10003, "STREAM.PURGE.s", &json!({"seq": 1, "keep": 1}))
+    api.call_refused(10003, "STREAM.PURGE.s", &json!({"seq": 1, "keep": 1}))
         .await?;
     Ok(())
 }
@@ -250,10 +250,10 @@ async fn a_stream_can_deny_deletes_and_purges() -> Result<()> {
     api.stream("s", json!({"deny_delete": true, "deny_purge": true}))
         .await?;
     api.stored("s.a", "x").await?;
-    api.refused(10057, "STREAM.MSG.DELETE.s", &json!({"seq": 1}))
+    api.call_refused(10057, "STREAM.MSG.DELETE.s", &json!({"seq": 1}))
         .await?;
-    api.refused(10110, "STREAM.PURGE.s", &Value::Null).await?;
-    assert_eq!(range(&api.state("s").await?), (1, 1, 1));
+    api.call_refused(10110, "STREAM.PURGE.s", &Value::Null).await?;
+    assert_eq!(count_and_range(&api.state("s").await?), (1, 1, 1));
     Ok(())
 }
 
@@ -269,21 +269,21 @@ async fn an_update_changes_limits_at_once() -> Result<()> {
         config
     };
     let changed = update(json!({"subjects": ["s.>", "t"], "max_msgs": 4, "metadata": {"owner": "b"}}));
-    let info = api.done("STREAM.UPDATE.s", &changed).await?;
+    let info = api.call_ok("STREAM.UPDATE.s", &changed).await?;
     assert_eq!(info["config"]["metadata"]["owner"], "b");
-    assert_eq!(range(&api.state("s").await?), (4, 7, 10));
+    assert_eq!(count_and_range(&api.state("s").await?), (4, 7, 10));
     assert_eq!(api.stored("t", "x").await?, 11);
     let memory = update(json!({"subjects": ["s.>"], "storage": "memory"}));
-    api.refused(10052, "STREAM.UPDATE.s", &memory).await?;
-    api.done("STREAM.UPDATE.s", &update(json!({"subjects": ["s.>"]})))
+    api.call_refused(10052, "STREAM.UPDATE.s", &memory).await?;
+    api.call_ok("STREAM.UPDATE.s", &update(json!({"subjects": ["s.>"]})))
         .await?;
-    let gone = api.request("t", &[], b"x").await?;
-    assert_eq!(gone.status(), Some(503), "a subject that the stream gave up");
+    let response = api.request("t", &[], b"x").await?;
+    assert_eq!(response.status(), Some(503), "a subject that the stream gave up");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_stream_without_acknowledgements_stores_in_silence() -> Result<()> {
+async fn a_no_ack_stream_stores_without_a_puback() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"no_ack": true})).await?;
@@ -300,7 +300,7 @@ async fn a_stream_without_acknowledgements_stores_in_silence() -> Result<()> {
 }
 
 #[tokio::test]
-async fn live_subscribers_get_what_a_stream_takes_and_what_it_refuses() -> Result<()> {
+async fn live_subscribers_receive_both_stored_and_refused_messages() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"max_msgs": 1, "discard": "new"})).await?;
@@ -316,22 +316,22 @@ async fn live_subscribers_get_what_a_stream_takes_and_what_it_refuses() -> Resul
 }
 
 #[tokio::test]
-async fn a_delete_says_why_there_is_nothing_to_delete() -> Result<()> {
+async fn deleting_a_missing_message_returns_a_specific_error_code() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     let cases = [
         ("file", [(3, 10043), (0, 10057), (1, 10057), (9, 10057)]),
         ("memory", [(3, 10043), (0, 10043), (1, 10043), (9, 10043)]),
     ];
-    for (storage, wanted) in cases {
+    for (storage, expected) in cases {
         api.stream(storage, json!({"storage": storage})).await?;
         api.fill(&format!("{storage}.a"), 4).await?;
         let delete = format!("STREAM.MSG.DELETE.{storage}");
         for seq in [1, 3] {
-            api.done(&delete, &json!({"seq": seq})).await?;
+            api.call_ok(&delete, &json!({"seq": seq})).await?;
         }
-        for (seq, err_code) in wanted {
-            api.refused(err_code, &delete, &json!({"seq": seq})).await?;
+        for (seq, err_code) in expected {
+            api.call_refused(err_code, &delete, &json!({"seq": seq})).await?;
         }
         assert_eq!(api.state(storage).await?["messages"], 2);
     }
@@ -339,21 +339,21 @@ async fn a_delete_says_why_there_is_nothing_to_delete() -> Result<()> {
 }
 
 #[tokio::test]
-async fn compression_is_remembered() -> Result<()> {
+async fn the_compression_setting_survives_a_restart() -> Result<()> {
     let mut server = start("")?;
     let mut api = Api::open(&server).await?;
-    let made = api.stream("s", json!({"compression": "s2"})).await?;
-    assert_eq!(made["config"]["compression"], "s2");
+    let created = api.stream("s", json!({"compression": "s2"})).await?;
+    assert_eq!(created["config"]["compression"], "s2");
     api.fill("s.a", 3).await?;
     server.restart(Signal::KILL)?;
     let mut api = Api::open(&server).await?;
-    let info = api.done("STREAM.INFO.s", &Value::Null).await?;
+    let info = api.call_ok("STREAM.INFO.s", &Value::Null).await?;
     assert_eq!(
         (&info["config"]["compression"], &info["state"]["messages"]),
         (&json!("s2"), &json!(3))
     );
     let changed = api
-        .done(
+        .call_ok(
             "STREAM.UPDATE.s",
             &stream_config("s", json!({"compression": "none"})),
         )
@@ -363,7 +363,7 @@ async fn compression_is_remembered() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_request_sees_what_its_client_published_before() -> Result<()> {
+async fn an_api_request_sees_its_clients_earlier_publishes() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -378,7 +378,8 @@ async fn a_request_sees_what_its_client_published_before() -> Result<()> {
         let config = json!({"deliver_policy": "new", "ack_policy": "none"});
         let info = api.consumer("s", &name, config).await?;
         assert_eq!(info["num_pending"], 0);
-        api.done("STREAM.PURGE.s", &json!({"keep": round * 50})).await?;
+        api.call_ok("STREAM.PURGE.s", &json!({"keep": round * 50}))
+            .await?;
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ async fn a_stream_can_keep_the_audit_trail() -> Result<()> {
     )
     .await?;
     let audit: Value = retry("the advisory is stored", async || {
-        api.done("DIRECT.GET.audit", &json!({"seq": 1})).await
+        api.call_ok("DIRECT.GET.audit", &json!({"seq": 1})).await
     })
     .await?;
     assert_eq!(audit["type"], "io.nats.jetstream.advisory.v1.api_audit");
@@ -29,7 +29,7 @@ async fn a_stream_can_keep_the_audit_trail() -> Result<()> {
     assert_eq!(audit["client"]["user"], "a");
 
     let audits = api.subscribe("$JS.EVENT.ADVISORY.API").await?;
-    api.done("STREAM.MSG.GET.audit", &json!({"seq": 1})).await?;
+    api.call_ok("STREAM.MSG.GET.audit", &json!({"seq": 1})).await?;
     api.call("STREAM.INFO.$MQTT_sess", &json!({"subjects_filter": ">"}))
         .await?;
     let audit = next(&mut api, &audits).await?;
@@ -45,7 +45,7 @@ async fn elections_and_lost_quorums_are_announced() -> Result<()> {
     operator::run(3, async |cluster| {
         let mut api = Api::open(cluster.node(0)).await?;
         let mut system = Api::login(cluster.node(0), r#""user":"sys","pass":"secret""#).await?;
-        system.refused(10039, "STREAM.NAMES", &Value::Null).await?;
+        system.call_refused(10039, "STREAM.NAMES", &Value::Null).await?;
         request(
             &mut api,
             "CONSUMER.CREATE.s.c",
@@ -62,7 +62,7 @@ async fn elections_and_lost_quorums_are_announced() -> Result<()> {
             .subscribe("$JS.EVENT.ADVISORY.CONSUMER.LEADER_ELECTED.s.c")
             .await?;
         let (stream, consumer) = retry("an election is announced", async || {
-            api.done("STREAM.LEADER.STEPDOWN.s", &Value::Null).await?;
+            api.call_ok("STREAM.LEADER.STEPDOWN.s", &Value::Null).await?;
             Ok((
                 next(&mut system, &stream).await?,
                 next(&mut api, &consumer).await?,
@@ -78,7 +78,7 @@ async fn elections_and_lost_quorums_are_announced() -> Result<()> {
             "{consumer}"
         );
         retry("a metadata election is announced", async || {
-            system.done("META.LEADER.STEPDOWN", &Value::Null).await?;
+            system.call_ok("META.LEADER.STEPDOWN", &Value::Null).await?;
             next(&mut system, &domain).await
         })
         .await?;

@@ -11,7 +11,7 @@ use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::{binaries, kafka, watch};
 use serde_json::{Value, json};
 
-use crate::sources::{configure, until};
+use crate::sources::{await_info, configure};
 use crate::support::{self, Disruption};
 
 const ACCOUNTS: &str = r#"accounts {
@@ -75,7 +75,7 @@ async fn fill(api: &mut Api) -> Result<()> {
 async fn snapshot(api: &mut Api, no_consumers: bool) -> Result<String> {
     let sid = api.subscribe("_INBOX.chunks").await?;
     let request = json!({"deliver_subject": "_INBOX.chunks", "chunk_size": 16384, "window_size": 1, "no_consumers": no_consumers});
-    api.done("STREAM.SNAPSHOT.s", &request).await?;
+    api.call_ok("STREAM.SNAPSHOT.s", &request).await?;
     Ok(sid)
 }
 
@@ -104,7 +104,7 @@ async fn send_chunk(api: &mut Api, subject: &str, chunk: &[u8]) -> Result<()> {
 
 /// Starts a restore and uploads the archive, without the empty chunk that completes it. Returns the upload subject.
 async fn upload(api: &mut Api, route: &str, request: &Value, archive: &[u8]) -> Result<String> {
-    let accepted = api.done(route, request).await?;
+    let accepted = api.call_ok(route, request).await?;
     let subject = accepted["deliver_subject"].as_str().context("no subject")?;
     for chunk in archive.chunks(64 << 10) {
         send_chunk(api, subject, chunk).await?;
@@ -136,7 +136,7 @@ async fn the_nats_cli_restores_a_stream_that_survives_disruptions() -> Result<()
         support::request(&mut api, "CONSUMER.CREATE.s.c", &consumer).await?;
         api.consume("s", "c", 5).await?;
         for seq in [1, 10, 30] {
-            api.done("STREAM.MSG.DELETE.s", &json!({"seq": seq})).await?;
+            api.call_ok("STREAM.MSG.DELETE.s", &json!({"seq": seq})).await?;
         }
         let (before, directory) = (contents(&mut api).await?, tempfile::tempdir()?);
         let (url, path) = (
@@ -146,7 +146,7 @@ async fn the_nats_cli_restores_a_stream_that_survives_disruptions() -> Result<()
             directory.path().join("s"),
         );
         run(natscli(&url)?.args(["stream", "backup", "s"]).arg(&path))?;
-        api.done("STREAM.DELETE.s", &Value::Null).await?;
+        api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
         run(natscli(&url)?.args(["stream", "restore"]).arg(&path))?;
         for disruption in Disruption::ALL {
             api = disruption.apply(cluster, "s").await?;
@@ -161,7 +161,7 @@ async fn the_nats_cli_restores_a_stream_that_survives_disruptions() -> Result<()
 }
 
 #[tokio::test]
-async fn a_snapshot_outlives_its_stream_and_damage_restores_nothing() -> Result<()> {
+async fn a_snapshot_outlives_its_stream_and_damaged_archives_are_refused() -> Result<()> {
     let server = jetstream::start("")?;
     let api = &mut Api::open(&server).await?;
     let advisories = api.subscribe("$JS.EVENT.ADVISORY.STREAM.*.s").await?;
@@ -169,7 +169,7 @@ async fn a_snapshot_outlives_its_stream_and_damage_restores_nothing() -> Result<
         api.stream("s", json!({"storage": storage})).await?;
         fill(api).await?;
         let (before, sid) = (contents(api).await?, snapshot(api, false).await?);
-        api.done("STREAM.DELETE.s", &Value::Null).await?;
+        api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
         let (archive, config) = (download(api, &sid).await?, json!({"storage": storage}));
         let mut damaged = archive.clone();
         damaged[archive.len() - 10] ^= 1;
@@ -182,13 +182,13 @@ async fn a_snapshot_outlives_its_stream_and_damage_restores_nothing() -> Result<
             restore(api, config.clone(), b"something else").await,
             "not a Mainstem archive",
         )?;
-        api.refused(10059, "STREAM.INFO.s", &Value::Null).await?;
+        api.call_refused(10059, "STREAM.INFO.s", &Value::Null).await?;
         restore(api, config, &archive).await?;
         assert_eq!(contents(api).await?, before);
-        api.done("STREAM.DELETE.s", &Value::Null).await?;
+        api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
         restore(api, json!({"max_msgs_per_subject": 3}), &archive).await?;
         assert_eq!(api.state("s").await?["first_seq"], 28);
-        api.done("STREAM.DELETE.s", &Value::Null).await?;
+        api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
     }
     for kind in [
         "snapshot_create",
@@ -210,18 +210,18 @@ async fn the_consumer_of_a_mirror_does_not_count_in_a_restore() -> Result<()> {
     api.consumer("s", "c", json!({"durable_name": "c", "ack_policy": "explicit"}))
         .await?;
     configure(api, "CREATE", "m", json!({"mirror": {"name": "s"}})).await?;
-    until(api, "s", "/state/consumer_count", 2).await?;
+    await_info(api, "s", "/state/consumer_count", 2).await?;
     let sid = snapshot(api, false).await?;
     let archive = download(api, &sid).await?;
-    api.done("STREAM.DELETE.s", &Value::Null).await?;
+    api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
     restore(api, config, &archive).await?;
-    until(api, "s", "/state/consumer_count", 2).await.map(drop)
+    await_info(api, "s", "/state/consumer_count", 2).await.map(drop)
 }
 
 #[tokio::test]
-async fn permissions_and_quotas_hold() -> Result<()> {
+async fn backup_and_restore_enforce_permissions_and_quotas() -> Result<()> {
     let server = jetstream::start(ACCOUNTS)?;
-    let (api, mute) = (
+    let (api, publish_denied) = (
         &mut login(&server, "a").await?,
         &mut login(&server, "mute").await?,
     );
@@ -243,9 +243,10 @@ async fn permissions_and_quotas_hold() -> Result<()> {
         snapshot(&mut login(&server, "blind").await?, true).await,
         "Permissions Violation",
     )?;
-    mute.refused(10015, "STREAM.SNAPSHOT.s", &json!({"deliver_subject": "pushed"}))
+    publish_denied
+        .call_refused(10015, "STREAM.SNAPSHOT.s", &json!({"deliver_subject": "pushed"}))
         .await?;
-    api.done("STREAM.DELETE.s", &Value::Null).await?;
+    api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
     let capturing = json!({"subjects": ["s.>"]});
     expect_error(
         restore(&mut login(&server, "blind").await?, capturing, &archives[0]).await,
@@ -256,19 +257,21 @@ async fn permissions_and_quotas_hold() -> Result<()> {
         "10002",
     )?;
     expect_error(
-        restore(mute, json!({}), &archives[1]).await,
+        restore(publish_denied, json!({}), &archives[1]).await,
         "permission denied for consumer",
     )?;
     expect_error(
-        restore(mute, json!({}), &archives[2]).await,
+        restore(publish_denied, json!({}), &archives[2]).await,
         "permission denied for a message",
     )?;
-    restore(mute, json!({}), &archives[0]).await?;
+    restore(publish_denied, json!({}), &archives[0]).await?;
     expect_error(
-        mainstem(&server, "a", "backup", &server.folder().join("backup")),
+        mainstem(&server, "a", "backup", &server.dir().join("backup")),
         "system account",
     )?;
-    api.refused(10003, "BACKUP.RESTORE", &Value::Null).await.map(drop)
+    api.call_refused(10003, "BACKUP.RESTORE", &Value::Null)
+        .await
+        .map(drop)
 }
 
 #[tokio::test]
@@ -279,7 +282,7 @@ async fn an_interrupted_restore_of_all_accounts_can_be_repeated() -> Result<()> 
     b.fill("s.a", 20).await?;
     a.stream("s", json!({})).await?;
     fill(a).await?;
-    let (file, damaged) = (source.folder().join("backup"), source.folder().join("damaged"));
+    let (file, damaged) = (source.dir().join("backup"), source.dir().join("damaged"));
     mainstem(&source, "sys", "backup", &file)?;
     expect_error(mainstem(&source, "sys", "backup", &file), "exists")?;
     expect_error(mainstem(&source, "sys", "restore", &file), "not empty")?;
@@ -299,7 +302,7 @@ async fn an_interrupted_restore_of_all_accounts_can_be_repeated() -> Result<()> 
     let subject = upload(stalled, "BACKUP.RESTORE", &Value::Null, &archive).await?;
     login(&target, "b")
         .await?
-        .refused(10059, "STREAM.INFO.s", &Value::Null)
+        .call_refused(10059, "STREAM.INFO.s", &Value::Null)
         .await?;
     mainstem(&target, "sys", "restore", &file)?;
     ensure!(
@@ -322,7 +325,7 @@ async fn compare_all_protocols(source: &[Server], target: &[Server]) -> Result<(
     let mut command = Client::Python.program("backup")?;
     command
         .arg(binaries::broker()?)
-        .arg(source[0].folder().join("backup"));
+        .arg(source[0].dir().join("backup"));
     for nodes in [source, target] {
         let mut ports = json!({"nodes": nodes.len()});
         for protocol in ["nats", "mqtt", "amqp", "stomp", "kafka", "registry"] {

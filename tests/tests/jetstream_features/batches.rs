@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;
-use mainstem_tests::jetstream::{Api, publication, start};
+use mainstem_tests::jetstream::{Api, encode_publish, start};
 use serde_json::{Value, json};
 
 use crate::support::{self, Disruption};
@@ -22,7 +22,7 @@ async fn stage(
 ) -> Result<()> {
     for seq in 1..=count {
         let headers = [("Nats-Batch-Id", id), ("Nats-Batch-Sequence", &seq.to_string())];
-        api.send_raw(&publication(subject, "", &[&headers, extra].concat(), payload))
+        api.send_raw(&encode_publish(subject, "", &[&headers, extra].concat(), payload))
             .await?;
     }
     Ok(())
@@ -54,7 +54,7 @@ async fn ingest(
             .iter()
             .map(|(name, value)| (*name, value.as_str()))
             .collect();
-        bytes.extend(publication(
+        bytes.extend(encode_publish(
             subject,
             &format!("fast.{id}.100.fail.{seq}.{operation}.$FI"),
             &headers,
@@ -70,7 +70,7 @@ async fn ingest(
     }
 }
 
-fn counter() -> Value {
+fn counter_config() -> Value {
     json!({"subjects": ["s.>"], "allow_msg_counter": true, "allow_atomic": true, "allow_batched": true})
 }
 
@@ -83,7 +83,7 @@ async fn total(api: &mut Api, subject: &str) -> Result<String> {
 #[tokio::test]
 async fn batches_and_counters_survive_disruptions() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let mut config = counter();
+        let mut config = counter_config();
         config["duplicate_window"] = json!(3_600_000_000_000_u64);
         let mut api = support::create(cluster, "s", config).await?;
         let (mut attempt, mut committed) = (0, Vec::new());
@@ -148,14 +148,18 @@ async fn pipelined_increments_are_exact_despite_duplicates_refusals_and_eviction
                 if n % 11 == 5 { "x" } else { "" },
             );
             let headers = [PLUS_ONE, ("Nats-Msg-Id", &id.to_string())];
-            bytes.extend(publication(
+            bytes.extend(encode_publish(
                 &format!("s.{key}"),
                 "acks",
                 &headers,
                 payload.as_bytes(),
             ));
             expected.push((payload.is_empty() && seen.insert(id)).then(|| {
-                let last = stored.iter().rev().take(2).find(|(of, _)| *of == key);
+                let last = stored
+                    .iter()
+                    .rev()
+                    .take(2)
+                    .find(|(stored_key, _)| *stored_key == key);
                 let total = last.map_or(1, |(_, total)| total + 1);
                 stored.push((key, total));
                 total.to_string()
@@ -186,7 +190,7 @@ async fn counters_add_up_through_sources() -> Result<()> {
     }
     api.stream("plain", json!({})).await?;
     api.stored("plain.hits", "not a counter").await?;
-    let mut config = counter();
+    let mut config = counter_config();
     config["sources"] = json!(["a", "b", "plain"].map(
         |name| json!({"name": name, "subject_transforms": [{"src": format!("{name}.>"), "dest": "s.>"}]})
     ));
@@ -201,7 +205,7 @@ async fn counters_add_up_through_sources() -> Result<()> {
 }
 
 #[tokio::test]
-async fn nothing_is_stored_behind_a_refused_message_of_a_fast_batch() -> Result<()> {
+async fn a_fast_batch_stores_nothing_after_a_refused_message() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"allow_batched": true})).await?;

@@ -44,7 +44,7 @@ async fn segment_bytes(compression: &str) -> Result<u64> {
         api.stored("s.a", &payload).await?;
     }
     let bytes = support::retry("the segment is flushed", async || {
-        Some(largest_table(server.folder())?)
+        Some(largest_table(server.dir())?)
             .filter(|bytes| *bytes > SEGMENT_BYTES / 100)
             .context("no segment file")
     })

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
-use mainstem_tests::jetstream::{Api, consumer_config, publication, start, texts};
+use mainstem_tests::jetstream::{Api, consumer_config, encode_publish, start, texts};
 use mainstem_tests::wire::Message;
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use crate::support::{self, Disruption, request, retry};
 const FOREVER: &str = "9999-01-01T00:00:00Z";
 const HOUR_NS: u64 = 3_600_000_000_000;
 
-async fn durable(api: &mut Api, name: &str, mut config: Value) -> Result<Value> {
+async fn create_durable(api: &mut Api, name: &str, mut config: Value) -> Result<Value> {
     config["durable_name"] = name.into();
     if config["ack_policy"].is_null() {
         config["ack_policy"] = "explicit".into();
@@ -25,7 +25,7 @@ async fn durable(api: &mut Api, name: &str, mut config: Value) -> Result<Value> 
     .await
 }
 
-fn grouped(policy: &str) -> Value {
+fn priority_config(policy: &str) -> Value {
     json!({"priority_policy": policy, "priority_groups": ["g"], "priority_timeout": HOUR_NS})
 }
 
@@ -36,19 +36,19 @@ async fn pull(api: &mut Api, consumer: &str, request: Value) -> Result<Message> 
 }
 
 /// Checks that a pull request expires without a message. Retries while an election is in progress.
-async fn starved(api: &mut Api, consumer: &str, mut request: Value) -> Result<()> {
+async fn expect_no_delivery(api: &mut Api, consumer: &str, mut request: Value) -> Result<()> {
     request["expires"] = 50_000_000.into();
-    let answer = retry("the pull ends", async || {
-        let answer = pull(api, consumer, request.clone()).await?;
-        ensure!(!matches!(answer.status(), Some(409 | 503)), "{answer:?}");
-        Ok(answer)
+    let response = retry("the pull ends", async || {
+        let response = pull(api, consumer, request.clone()).await?;
+        ensure!(!matches!(response.status(), Some(409 | 503)), "{response:?}");
+        Ok(response)
     })
     .await?;
-    ensure!(answer.status() == Some(408), "{answer:?}");
+    ensure!(response.status() == Some(408), "{response:?}");
     Ok(())
 }
 
-async fn delivery(api: &mut Api, consumer: &str) -> Result<Message> {
+async fn await_delivery(api: &mut Api, consumer: &str) -> Result<Message> {
     retry("a message is delivered", async || {
         let message = pull(api, consumer, json!({"group": "g", "expires": 5_000_000_000_u64})).await?;
         ensure!(message.status().is_none(), "{message:?}");
@@ -57,7 +57,7 @@ async fn delivery(api: &mut Api, consumer: &str) -> Result<Message> {
     .await
 }
 
-async fn survives(storage: &str, disruptions: &[Disruption]) -> Result<()> {
+async fn check_settings_survive(storage: &str, disruptions: &[Disruption]) -> Result<()> {
     Cluster::run(3, async |cluster| {
         let mut api = support::create(cluster, "s", json!({"subjects": ["s.>"], "storage": storage})).await?;
         for number in 1..=10 {
@@ -70,30 +70,30 @@ async fn survives(storage: &str, disruptions: &[Disruption]) -> Result<()> {
             })
             .await?;
         }
-        durable(&mut api, "c", json!({})).await?;
+        create_durable(&mut api, "c", json!({})).await?;
         for policy in ["pinned_client", "overflow", "prioritized"] {
-            durable(&mut api, policy, grouped(policy)).await?;
+            create_durable(&mut api, policy, priority_config(policy)).await?;
         }
         for (disruption, seq) in disruptions.iter().zip([7, 2, 5]) {
             request(&mut api, "CONSUMER.PAUSE.s.c", &json!({"pause_until": FOREVER})).await?;
             request(&mut api, "CONSUMER.RESET.s.c", &json!({"seq": seq})).await?;
             api = disruption.apply(cluster, "s").await?;
 
-            starved(&mut api, "c", json!({})).await?;
+            expect_no_delivery(&mut api, "c", json!({})).await?;
             let info = request(&mut api, "CONSUMER.INFO.s.c", &Value::Null).await?;
             ensure!(
                 info["paused"] == true && info["num_ack_pending"] == 0,
                 "{disruption:?}: {info}"
             );
             request(&mut api, "CONSUMER.PAUSE.s.c", &Value::Null).await?;
-            let message = delivery(&mut api, "c").await?;
+            let message = await_delivery(&mut api, "c").await?;
             ensure!(message.text() == seq.to_string(), "{disruption:?}: {message:?}");
 
-            starved(&mut api, "overflow", json!({"group": "g", "min_pending": 11})).await?;
-            delivery(&mut api, "prioritized").await?;
-            let first = delivery(&mut api, "pinned_client").await?;
+            expect_no_delivery(&mut api, "overflow", json!({"group": "g", "min_pending": 11})).await?;
+            await_delivery(&mut api, "prioritized").await?;
+            let first = await_delivery(&mut api, "pinned_client").await?;
             request(&mut api, "CONSUMER.UNPIN.s.pinned_client", &json!({"group": "g"})).await?;
-            let second = delivery(&mut api, "pinned_client").await?;
+            let second = await_delivery(&mut api, "pinned_client").await?;
             ensure!(
                 first.header("Nats-Pin-Id") != second.header("Nats-Pin-Id"),
                 "{second:?}"
@@ -106,20 +106,20 @@ async fn survives(storage: &str, disruptions: &[Disruption]) -> Result<()> {
 
 #[tokio::test]
 async fn settings_and_resets_survive_in_file_streams() -> Result<()> {
-    survives("file", &Disruption::ALL).await
+    check_settings_survive("file", &Disruption::ALL).await
 }
 
 #[tokio::test]
 async fn settings_and_resets_survive_in_memory_streams() -> Result<()> {
-    survives("memory", &[Disruption::Failover, Disruption::Move]).await
+    check_settings_survive("memory", &[Disruption::Failover, Disruption::Move]).await
 }
 
 #[tokio::test]
 async fn a_push_consumer_resumes_at_its_deadline() -> Result<()> {
     let server = start("")?;
-    let mut api = Api::filled(&server, 1).await?;
+    let mut api = Api::with_filled_stream(&server, 1).await?;
     let pushed = api.subscribe("d").await?;
-    durable(
+    create_durable(
         &mut api,
         "c",
         json!({"deliver_subject": "d", "pause_until": FOREVER}),
@@ -131,7 +131,7 @@ async fn a_push_consumer_resumes_at_its_deadline() -> Result<()> {
         .as_str()
         .and_then(|now| now.get(..19))
         .context("no time")?;
-    api.done(
+    api.call_ok(
         "CONSUMER.PAUSE.s.c",
         &json!({"pause_until": format!("{second}.999Z")}),
     )
@@ -145,17 +145,18 @@ async fn a_reset_keeps_waiting_pulls_and_releases_skipped_messages() -> Result<(
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"retention": "interest"})).await?;
-    durable(&mut api, "c", json!({})).await?;
+    create_durable(&mut api, "c", json!({})).await?;
     api.fill("s.a", 4).await?;
     api.fetch("s", "c", json!({"batch": 4})).await?;
     let waiting = api.pull("s", "c", json!({})).await?;
-    api.done("CONSUMER.RESET.s.c", &json!({"seq": 3})).await?;
+    api.call_ok("CONSUMER.RESET.s.c", &json!({"seq": 3})).await?;
     let message = api.next(&waiting).await?;
     assert_eq!((message.text().as_str(), message.deliveries()?), ("3", 1));
     assert_eq!(api.state("s").await?["messages"], 2);
-    api.refused(10204, "CONSUMER.RESET.s.c", &json!({"seq": u64::MAX}))
+    api.call_refused(10204, "CONSUMER.RESET.s.c", &json!({"seq": u64::MAX}))
         .await?;
-    api.refused(10014, "CONSUMER.RESET.s.none", &Value::Null).await?;
+    api.call_refused(10014, "CONSUMER.RESET.s.none", &Value::Null)
+        .await?;
     Ok(())
 }
 
@@ -164,7 +165,7 @@ async fn only_a_client_that_got_a_message_is_pinned() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
-    durable(&mut api, "c", grouped("pinned_client")).await?;
+    create_durable(&mut api, "c", priority_config("pinned_client")).await?;
     let too_small = api.pull("s", "c", json!({"group": "g", "max_bytes": 1})).await?;
     let active = api.pull("s", "c", json!({"group": "g"})).await?;
     let standby = api.pull("s", "c", json!({"group": "g"})).await?;
@@ -173,7 +174,7 @@ async fn only_a_client_that_got_a_message_is_pinned() -> Result<()> {
     let first = api.next(&active).await?;
     let next = json!({"group": "g", "batch": 2, "id": first.header("Nats-Pin-Id")});
     assert_eq!(texts(&api.fetch("s", "c", next.clone()).await?.0), ["2", "3"]);
-    api.done("CONSUMER.UNPIN.s.c", &json!({"group": "g"})).await?;
+    api.call_ok("CONSUMER.UNPIN.s.c", &json!({"group": "g"})).await?;
     assert_eq!(api.next(&standby).await?.text(), "4");
     assert_eq!(pull(&mut api, "c", next).await?.status(), Some(423));
     Ok(())
@@ -189,7 +190,7 @@ async fn flow_control_acknowledges_only_the_consumers_own_messages() -> Result<(
     }
     let pushed = api.subscribe("d").await?;
     let config = json!({"ack_policy": "flow_control", "deliver_subject": "d", "filter_subject": "s.a", "max_ack_pending": 2});
-    durable(&mut api, "c", config).await?;
+    create_durable(&mut api, "c", config).await?;
     let (mut last, mut acknowledged) = (0, 0);
     while acknowledged < 4 {
         let message = api.next(&pushed).await?;
@@ -197,7 +198,7 @@ async fn flow_control_acknowledges_only_the_consumers_own_messages() -> Result<(
             last = message.delivery(3)?;
         } else if !message.reply.is_empty() {
             acknowledged = last;
-            api.send_raw(&publication(
+            api.send_raw(&encode_publish(
                 &message.reply,
                 "",
                 &[("Nats-Last-Stream", &last.to_string())],
@@ -220,12 +221,12 @@ async fn control_requests_need_permission() -> Result<()> {
     for verb in ["PAUSE", "RESET", "UNPIN"] {
         let mut api = Api::login(&server, r#""user":"u","pass":"p""#).await?;
         for stream in ["s", "$QUEUE_q", "$MQTT_msgs"] {
-            let answer = api
+            let response = api
                 .call(&format!("CONSUMER.{verb}.{stream}.c"), &Value::Null)
                 .await;
             ensure!(
-                format!("{answer:?}").contains("Permissions Violation"),
-                "{verb} {stream}: {answer:?}"
+                format!("{response:?}").contains("Permissions Violation"),
+                "{verb} {stream}: {response:?}"
             );
         }
     }

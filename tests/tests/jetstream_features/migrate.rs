@@ -10,7 +10,7 @@ use mainstem_tests::jetstream::{self, Api, numbers};
 use mainstem_tests::server::{Launch, Server};
 use serde_json::{Value, json};
 
-use crate::sources::{configure, get, until};
+use crate::sources::{await_info, configure, get_message};
 use crate::support::{self, Disruption};
 
 fn origin() -> Result<Server> {
@@ -27,20 +27,20 @@ fn migrate(from: &Server, to: &Server, options: &[&str]) -> Result<Output> {
 }
 
 /// Runs a migration that must succeed, and returns its stdout and stderr.
-fn succeed(from: &Server, to: &Server, options: &[&str]) -> Result<String> {
+fn migrate_ok(from: &Server, to: &Server, options: &[&str]) -> Result<String> {
     let output = migrate(from, to, options)?;
     ensure!(output.status.success(), "{output:?}");
     Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
 }
 
 /// Returns the standard error of a failed run.
-fn fail(from: &Server, to: &Server, options: &[&str]) -> Result<String> {
+fn migrate_err(from: &Server, to: &Server, options: &[&str]) -> Result<String> {
     let output = migrate(from, to, options)?;
     ensure!(output.status.code() == Some(1), "{output:?}");
     Ok(String::from_utf8(output.stderr)?)
 }
 
-async fn worker(api: &mut Api, stream: &str, name: &str) -> Result<Value> {
+async fn create_worker(api: &mut Api, stream: &str, name: &str) -> Result<Value> {
     api.consumer(
         stream,
         name,
@@ -71,7 +71,7 @@ async fn a_migration_resumes_and_keeps_sequences_times_and_positions() -> Result
         old.consume(name, "c", 2).await?;
     }
     configure(old, "CREATE", "copy", json!({"sources": [{"name": "limits"}]})).await?;
-    until(old, "copy", "/state/messages", 6).await?;
+    await_info(old, "copy", "/state/messages", 6).await?;
     Cluster::run(3, async |cluster| {
         support::create(cluster, "ready", json!({})).await?;
         let output = migrate(&origin, cluster.node(0), &["--replicas=3", "--keep-open"])?;
@@ -83,11 +83,12 @@ async fn a_migration_resumes_and_keeps_sequences_times_and_positions() -> Result
             old.put(&format!("{name}.b"), &[("A", "b")], "7").await?;
         }
         old.stored("limits.a", "deleted").await?;
-        until(old, "copy", "/state/messages", 8).await?;
-        until(old, "workqueue", "/state/messages", 4).await?;
-        until(old, "interest", "/state/messages", 4).await?;
+        await_info(old, "copy", "/state/messages", 8).await?;
+        await_info(old, "workqueue", "/state/messages", 4).await?;
+        await_info(old, "interest", "/state/messages", 4).await?;
         for seq in [102, 108] {
-            old.done("STREAM.MSG.DELETE.limits", &json!({"seq": seq})).await?;
+            old.call_ok("STREAM.MSG.DELETE.limits", &json!({"seq": seq}))
+                .await?;
         }
         for node in [1, 2] {
             let output = migrate(&origin, cluster.node(node), &["--replicas=3"])?;
@@ -107,7 +108,10 @@ async fn a_migration_resumes_and_keeps_sequences_times_and_positions() -> Result
                 assert_eq!(copy["state"][field], state[field], "{name} {field}");
             }
             for seq in 104..=107 {
-                assert_eq!(get(new, name, seq).await?, get(old, name, seq).await?);
+                assert_eq!(
+                    get_message(new, name, seq).await?,
+                    get_message(old, name, seq).await?
+                );
             }
             assert_eq!(new.consume(name, "c", 4).await?, numbers(4..=7));
         }
@@ -117,8 +121,8 @@ async fn a_migration_resumes_and_keeps_sequences_times_and_positions() -> Result
         })
         .await?;
         assert_eq!(
-            get(new, "copy", 9).await?["data"],
-            get(new, "limits", 109).await?["data"]
+            get_message(new, "copy", 9).await?["data"],
+            get_message(new, "limits", 109).await?["data"]
         );
         Ok(())
     })
@@ -126,7 +130,7 @@ async fn a_migration_resumes_and_keeps_sequences_times_and_positions() -> Result
 }
 
 #[tokio::test]
-async fn only_an_incomplete_copy_takes_imports_and_only_valid_ones() -> Result<()> {
+async fn imports_must_be_valid_and_target_a_stream_being_migrated() -> Result<()> {
     let (origin, target) = (origin()?, jetstream::start("")?);
     let (old, new) = (&mut Api::open(&origin).await?, &mut Api::open(&target).await?);
     for name in ["a", "b"] {
@@ -139,7 +143,7 @@ async fn only_an_incomplete_copy_takes_imports_and_only_valid_ones() -> Result<(
         !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("a different stream"),
         "{output:?}"
     );
-    new.refused(10052, "STREAM.IMPORT.a", &json!({})).await?;
+    new.call_refused(10052, "STREAM.IMPORT.a", &json!({})).await?;
     assert_eq!(
         new.put("b.x", &[], "early").await?["error"]["description"],
         "stream is being migrated"
@@ -163,7 +167,7 @@ async fn only_an_incomplete_copy_takes_imports_and_only_valid_ones() -> Result<(
         assert_eq!(response["error"]["err_code"], code, "{item}");
     }
     let ahead = json!({"config": {"durable_name": "c"}, "created": "2020-01-01T00:00:00Z", "stream_seq": 3, "consumer_seq": 3});
-    new.refused(10052, "STREAM.IMPORT.b", &json!({"consumer": ahead}))
+    new.call_refused(10052, "STREAM.IMPORT.b", &json!({"consumer": ahead}))
         .await?;
     assert_eq!(new.state("a").await?["last_seq"], 0);
     assert_eq!(new.state("b").await?["last_seq"], 2);
@@ -199,16 +203,16 @@ async fn sources_neither_repeat_nor_skip_messages() -> Result<()> {
         ),
     ] {
         configure(old, "CREATE", name, config).await?;
-        until(old, name, "/state/messages", count).await?;
+        await_info(old, name, "/state/messages", count).await?;
     }
     old.stored("bucket.key", "newer").await?;
-    worker(old, "jobs", "c").await?;
+    create_worker(old, "jobs", "c").await?;
     old.consume("jobs", "c", 5).await?;
-    until(old, "jobs", "/state/messages", 0).await?;
+    await_info(old, "jobs", "/state/messages", 0).await?;
 
     // Source positions must be correct even if their origin stream was migrated in an earlier run.
-    succeed(&origin, &target, &["--stream=o"])?;
-    let printed = succeed(&origin, &target, &[])?;
+    migrate_ok(&origin, &target, &["--stream=o"])?;
+    let printed = migrate_ok(&origin, &target, &[])?;
     assert!(
         printed.contains(r#"full: source "o" has 1 messages left"#),
         "{printed}"
@@ -217,13 +221,13 @@ async fn sources_neither_repeat_nor_skip_messages() -> Result<()> {
     new.stored("o.job", "6").await?;
     assert_eq!(new.consume("jobs", "c", 1).await?, ["6"]);
     new.stored("o.key", "newest").await?;
-    until(new, "bucket", "/state/first_seq", 3).await?;
+    await_info(new, "bucket", "/state/first_seq", 3).await?;
     assert_eq!(
-        get(new, "bucket", 3).await?["data"],
-        get(new, "o", 8).await?["data"]
+        get_message(new, "bucket", 3).await?["data"],
+        get_message(new, "o", 8).await?["data"]
     );
     configure(new, "UPDATE", "full", json!({"sources": jobs})).await?;
-    worker(new, "full", "c").await?;
+    create_worker(new, "full", "c").await?;
     assert_eq!(new.consume("full", "c", 6).await?, numbers(1..=6));
     Ok(())
 }
@@ -231,7 +235,7 @@ async fn sources_neither_repeat_nor_skip_messages() -> Result<()> {
 /// nats-server acknowledges sourced messages only periodically, so its holding consumer can lag behind the copy. This broker
 /// acknowledges immediately, so the test imports the lagging state directly.
 #[tokio::test]
-async fn an_imported_hold_releases_only_what_was_copied() -> Result<()> {
+async fn an_imported_holding_consumer_releases_only_copied_messages() -> Result<()> {
     let target = jetstream::start("")?;
     let new = &mut Api::open(&target).await?;
     let importing = json!({"mainstem.importing": "test"});
@@ -247,11 +251,13 @@ async fn an_imported_hold_releases_only_what_was_copied() -> Result<()> {
         let consumer = json!({"config": {}, "created": time, "stream_seq": floor, "consumer_seq": 0});
         json!({"hold": {"stream": stream, "consumer": consumer}})
     };
-    new.refused(10059, "STREAM.IMPORT.q", &hold("absent", 1)).await?;
-    new.refused(10052, "STREAM.IMPORT.q", &hold("copy", 5)).await?;
+    new.call_refused(10059, "STREAM.IMPORT.q", &hold("absent", 1))
+        .await?;
+    new.call_refused(10052, "STREAM.IMPORT.q", &hold("copy", 5))
+        .await?;
     // The source has started after message 1, and has copied 2 and 3.
-    new.done("STREAM.IMPORT.q", &hold("copy", 1)).await?;
-    new.done(
+    new.call_ok("STREAM.IMPORT.q", &hold("copy", 1)).await?;
+    new.call_ok(
         "STREAM.IMPORT.copy",
         &json!({"sources": [{"index": 0, "seq": 3, "time": time}]}),
     )
@@ -260,10 +266,11 @@ async fn an_imported_hold_releases_only_what_was_copied() -> Result<()> {
         config["metadata"] = json!({});
         configure(new, "UPDATE", name, config.clone()).await?;
     }
-    until(new, "q", "/state/messages", 1).await?;
+    await_info(new, "q", "/state/messages", 1).await?;
     assert_eq!(new.state("q").await?["first_seq"], 1);
     assert_eq!(new.state("copy").await?["messages"], 1);
-    new.refused(10052, "STREAM.IMPORT.q", &hold("copy", 1)).await?;
+    new.call_refused(10052, "STREAM.IMPORT.q", &hold("copy", 1))
+        .await?;
     Ok(())
 }
 
@@ -287,17 +294,17 @@ async fn a_schedule_continues_at_its_next_deadline() -> Result<()> {
         .await?;
     old.put("s.plan.often", &schedule("@every 1s", "s.often"), "1")
         .await?;
-    succeed(&origin, &target, &["--keep-open"])?;
+    migrate_ok(&origin, &target, &["--keep-open"])?;
     let last_daily = json!({"last_by_subj": "s.daily"});
     let fired = support::request(old, "STREAM.MSG.GET.s", &last_daily).await?;
     // Delete the fired message, as a work queue ack would.
-    old.done("STREAM.MSG.DELETE.s", &json!({"seq": fired["message"]["seq"]}))
+    old.call_ok("STREAM.MSG.DELETE.s", &json!({"seq": fired["message"]["seq"]}))
         .await?;
 
-    succeed(&origin, &target, &[])?;
+    migrate_ok(&origin, &target, &[])?;
     let end = new.state("s").await?["last_seq"].as_u64().unwrap_or(0);
-    assert_eq!(get(new, "s", end + 1).await?["subject"], "s.often");
-    new.refused(10037, "STREAM.MSG.GET.s", &last_daily).await?;
+    assert_eq!(get_message(new, "s", end + 1).await?["subject"], "s.often");
+    new.call_refused(10037, "STREAM.MSG.GET.s", &last_daily).await?;
     Ok(())
 }
 
@@ -308,19 +315,19 @@ async fn a_named_consumer_is_copied_and_keeps_the_messages_of_an_interest_stream
     let old = &mut Api::open(&origin).await?;
     let new = &mut Api::open(&target).await?;
     old.stream("s", json!({"retention": "interest"})).await?;
-    worker(old, "s", "replaced").await?;
+    create_worker(old, "s", "replaced").await?;
     old.fill("s.a", 3).await?;
-    succeed(&origin, &target, &["--keep-open"])?;
+    migrate_ok(&origin, &target, &["--keep-open"])?;
     let named =
         json!({"name": "named", "ack_policy": "explicit", "inactive_threshold": 3_600_000_000_000_u64});
-    old.done(
+    old.call_ok(
         "CONSUMER.CREATE.s.named",
         &json!({"stream_name": "s", "config": named}),
     )
     .await?;
     old.consume("s", "named", 1).await?;
-    old.done("CONSUMER.DELETE.s.replaced", &Value::Null).await?;
-    succeed(&origin, &target, &[])?;
+    old.call_ok("CONSUMER.DELETE.s.replaced", &Value::Null).await?;
+    migrate_ok(&origin, &target, &[])?;
     new.stored("s.a", "4").await?;
     assert_eq!(new.consume("s", "named", 3).await?, numbers(2..=4));
     assert_eq!(new.state("s").await?["consumer_count"], 1);
@@ -340,13 +347,13 @@ async fn a_stream_of_advisories_and_its_mirror_are_completed() -> Result<()> {
     )
     .await?;
     configure(old, "CREATE", "mirror", json!({"mirror": {"name": "audit"}})).await?;
-    get(old, "mirror", 1).await?;
-    let printed = succeed(&origin, &target, &[])?;
+    get_message(old, "mirror", 1).await?;
+    let printed = migrate_ok(&origin, &target, &[])?;
     assert!(
         printed.contains("audit: complete") && printed.contains("mirror: complete"),
         "{printed}"
     );
-    let printed = succeed(&origin, &target, &[])?;
+    let printed = migrate_ok(&origin, &target, &[])?;
     assert_eq!(printed.matches("already complete").count(), 2, "{printed}");
     Ok(())
 }
@@ -363,11 +370,11 @@ async fn ten_million_deleted_sequences_do_not_stop_a_later_run() -> Result<()> {
     for seq in [1, 2, 10_000_000] {
         import(old, "s", seq, "s.a").await?;
     }
-    old.done("STREAM.UPDATE.s", &jetstream::stream_config("s", json!({})))
+    old.call_ok("STREAM.UPDATE.s", &jetstream::stream_config("s", json!({})))
         .await?;
-    succeed(&origin, &target, &["--keep-open"])?;
-    old.done("STREAM.MSG.DELETE.s", &json!({"seq": 2})).await?;
-    succeed(&origin, &target, &["--compare-new"])?;
+    migrate_ok(&origin, &target, &["--keep-open"])?;
+    old.call_ok("STREAM.MSG.DELETE.s", &json!({"seq": 2})).await?;
+    migrate_ok(&origin, &target, &["--compare-new"])?;
     assert_eq!(new.state("s").await?["messages"], 2);
     assert_eq!(new.stored("s.a", "next").await?, 10_000_001);
     Ok(())
@@ -387,12 +394,13 @@ async fn missing_or_different_messages_fail_a_run() -> Result<()> {
     // copied unchanged.
     old.put("intact.a", &[("Padded", " a"), ("More", "   b")], "4")
         .await?;
-    succeed(&origin, &target, &["--keep-open"])?;
-    new.done("STREAM.MSG.DELETE.missing", &json!({"seq": 2})).await?;
+    migrate_ok(&origin, &target, &["--keep-open"])?;
+    new.call_ok("STREAM.MSG.DELETE.missing", &json!({"seq": 2}))
+        .await?;
     old.stored("different.a", "y").await?;
     import(new, "different", 4, "different.a").await?;
     for options in [&["--keep-open"][..], &[]] {
-        let errors = fail(&origin, &target, options)?;
+        let errors = migrate_err(&origin, &target, options)?;
         for error in [
             "message 2 is missing",
             "message 4 has another payload",
@@ -403,9 +411,13 @@ async fn missing_or_different_messages_fail_a_run() -> Result<()> {
     }
     let refusal = new.put("missing.a", &[], "early").await?;
     assert_eq!(refusal["error"]["description"], "stream is being migrated");
-    assert_eq!(get(new, "intact", 4).await?, get(old, "intact", 4).await?);
-    new.done("STREAM.MSG.DELETE.intact", &json!({"seq": 2})).await?;
-    let errors = fail(&origin, &target, &["--stream=intact"])?;
+    assert_eq!(
+        get_message(new, "intact", 4).await?,
+        get_message(old, "intact", 4).await?
+    );
+    new.call_ok("STREAM.MSG.DELETE.intact", &json!({"seq": 2}))
+        .await?;
+    let errors = migrate_err(&origin, &target, &["--stream=intact"])?;
     assert!(errors.contains("message 2 is missing"), "{errors}");
     Ok(())
 }

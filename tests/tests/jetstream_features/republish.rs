@@ -6,7 +6,7 @@ use mainstem_tests::jetstream::{Api, start, stream_config};
 use mainstem_tests::watch::until_metric;
 use serde_json::{Value, json};
 
-use crate::sources::until;
+use crate::sources::await_info;
 use crate::support::{self, Disruption};
 
 async fn await_messages(api: &mut Api, stream: &str, count: u64) -> Result<()> {
@@ -18,7 +18,7 @@ async fn await_messages(api: &mut Api, stream: &str, count: u64) -> Result<()> {
     .await
 }
 
-fn republishing(from: &str, to: &str) -> Value {
+fn republish_config(from: &str, to: &str) -> Value {
     json!({"storage": "memory", "republish": {"src": format!("{from}.>"), "dest": format!("{to}.>")}})
 }
 
@@ -63,14 +63,14 @@ async fn a_full_destination_bounds_the_backlog_and_a_sealed_one_is_skipped() -> 
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("d", json!({"discard": "new", "max_msgs": 1})).await?;
-    api.stream("s", republishing("s", "d")).await?;
+    api.stream("s", republish_config("s", "d")).await?;
     let (payload, mut stored) = (vec![b'x'; 1_000_000], 0);
     while api.request("s.a", &[], &payload).await?.status() != Some(429) {
         stored += 1;
         ensure!(stored < 40, "the backlog is unbounded");
     }
     let last = api.subscribe("d.last").await?;
-    api.done("STREAM.UPDATE.d", &stream_config("d", json!({"sealed": true})))
+    api.call_ok("STREAM.UPDATE.d", &stream_config("d", json!({"sealed": true})))
         .await?;
     support::retry("the backlog drains", async || {
         let ack = api.put("s.last", &[], "last").await?;
@@ -107,7 +107,7 @@ async fn two_streams_with_full_backlogs_drain_into_each_other() -> Result<()> {
             ensure!(stored < 80, "the backlog is unbounded");
         }
     }
-    api.done("STREAM.DELETE.blocked", &Value::Null).await?;
+    api.call_ok("STREAM.DELETE.blocked", &Value::Null).await?;
     await_messages(&mut api, "a", stored + 1).await?;
     await_messages(&mut api, "b", stored + 1).await
 }
@@ -116,8 +116,8 @@ async fn two_streams_with_full_backlogs_drain_into_each_other() -> Result<()> {
 async fn a_cycle_through_two_streams_ends() -> Result<()> {
     let server = start(r#"http: "127.0.0.1:-1""#)?;
     let mut api = Api::open(&server).await?;
-    api.stream("a", republishing("a", "b")).await?;
-    api.stream("b", republishing("b", "a")).await?;
+    api.stream("a", republish_config("a", "b")).await?;
+    api.stream("b", republish_config("b", "a")).await?;
     api.stored("a.x", "x").await?;
     server.await_log("it is in a cycle")?;
     until_metric(&server, r#"mainstem_routing_failures_total{reason="cycle"} 1"#).await?;
@@ -156,7 +156,7 @@ async fn a_cycle_of_full_outboxes_drains_without_loss() -> Result<()> {
         }
     }
     for name in ["a", "b"] {
-        api.done(
+        api.call_ok(
             &format!("STREAM.PURGE.{name}"),
             &json!({"filter": format!("{name}.gate")}),
         )
@@ -173,7 +173,7 @@ async fn a_destination_stores_a_message_id_once() -> Result<()> {
     api.stream("d", json!({})).await?;
     let live = api.subscribe("d.>").await?;
     for name in ["east", "west"] {
-        api.stream(name, republishing(name, "d")).await?;
+        api.stream(name, republish_config(name, "d")).await?;
         api.put(&format!("{name}.order"), &[("Nats-Msg-Id", "7")], name)
             .await?;
         assert_eq!(api.next(&live).await?.text(), name);
@@ -192,14 +192,14 @@ async fn a_delete_marker_rolls_up_the_destinations_that_allow_it() -> Result<()>
         api.stream(name, json!({"allow_rollup_hdrs": allows_rollup}))
             .await?;
         let origin = format!("to_{name}");
-        let mut config = republishing(&origin, name);
+        let mut config = republish_config(&origin, name);
         config["allow_msg_ttl"] = true.into();
         config["subject_delete_marker_ttl"] = 3_600_000_000_000_u64.into();
         config["max_msgs_per_subject"] = 1.into();
         api.stream(&origin, config).await?;
         api.put(&format!("{origin}.key"), &[("Nats-TTL", "1s")], "value")
             .await?;
-        let info = until(&mut api, name, "/state/last_seq", 2).await?;
+        let info = await_info(&mut api, name, "/state/last_seq", 2).await?;
         assert_eq!(info["state"]["messages"], kept);
     }
     Ok(())
@@ -238,19 +238,19 @@ async fn a_full_destination_holds_back_only_its_own_copies() -> Result<()> {
 }
 
 #[tokio::test]
-async fn reserved_subjects_are_out_of_reach() -> Result<()> {
+async fn republish_and_transforms_cannot_target_reserved_subjects() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     for prefix in ["$JS.API", "$MQTT", "$MAINSTEM"] {
-        api.refused(
+        api.call_refused(
             10052,
             "STREAM.CREATE.s",
-            &stream_config("s", republishing("s", prefix)),
+            &stream_config("s", republish_config("s", prefix)),
         )
         .await?;
     }
     let internal = json!({"subject_transform": {"dest": "$MQTT.>"}});
-    api.refused(10156, "STREAM.CREATE.s", &stream_config("s", internal))
+    api.call_refused(10156, "STREAM.CREATE.s", &stream_config("s", internal))
         .await?;
     api.stream("s", json!({"republish": {"src": "s.*.>", "dest": "$1.>"}}))
         .await?;

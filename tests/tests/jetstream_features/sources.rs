@@ -10,27 +10,34 @@ use crate::support::{self, Disruption};
 
 pub async fn configure(api: &mut Api, verb: &str, name: &str, mut config: Value) -> Result<Value> {
     config["name"] = name.into();
-    api.done(&format!("STREAM.{verb}.{name}"), &config).await
+    api.call_ok(&format!("STREAM.{verb}.{name}"), &config).await
 }
 
-pub async fn until(api: &mut Api, stream: &str, pointer: &str, value: impl Into<Value>) -> Result<Value> {
+pub async fn await_info(
+    api: &mut Api,
+    stream: &str,
+    pointer: &str,
+    value: impl Into<Value>,
+) -> Result<Value> {
     let value = value.into();
     support::retry(&format!("{stream} has {pointer} = {value}"), async || {
-        let info = api.done(&format!("STREAM.INFO.{stream}"), &Value::Null).await?;
+        let info = api
+            .call_ok(&format!("STREAM.INFO.{stream}"), &Value::Null)
+            .await?;
         ensure!(info.pointer(pointer) == Some(&value), "{info}");
         Ok(info)
     })
     .await
 }
 
-pub async fn get(api: &mut Api, stream: &str, seq: u64) -> Result<Value> {
+pub async fn get_message(api: &mut Api, stream: &str, seq: u64) -> Result<Value> {
     Ok(
         support::request(api, &format!("STREAM.MSG.GET.{stream}"), &json!({"seq": seq})).await?["message"]
             .take(),
     )
 }
 
-async fn worker(api: &mut Api, stream: &str) -> Result<Value> {
+async fn create_worker(api: &mut Api, stream: &str) -> Result<Value> {
     api.consumer(
         stream,
         "c",
@@ -76,17 +83,17 @@ async fn copies_survive_disruptions_on_both_sides() -> Result<()> {
                 None => {}
             }
         }
-        until(&mut api, "s", "/state/last_seq", count).await?;
-        until(&mut api, "q", "/state/messages", 0).await?;
-        let mirror = until(&mut api, "m", "/mirror/active", 1).await?;
+        await_info(&mut api, "s", "/state/last_seq", count).await?;
+        await_info(&mut api, "q", "/state/messages", 0).await?;
+        let mirror = await_info(&mut api, "m", "/mirror/active", 1).await?;
         assert_eq!(mirror.get("alternates"), None);
         let name = &mirror["cluster"]["name"];
         let alternates = json!([{"name": "o", "cluster": name}, {"name": "m", "cluster": name}]);
-        until(&mut api, "o", "/alternates", alternates).await?;
+        await_info(&mut api, "o", "/alternates", alternates).await?;
         for seq in 1..=count {
-            let original = get(&mut api, "o", seq).await?;
-            assert_eq!(get(&mut api, "m", seq).await?, original);
-            assert_eq!(get(&mut api, "s", seq).await?["data"], original["data"]);
+            let original = get_message(&mut api, "o", seq).await?;
+            assert_eq!(get_message(&mut api, "m", seq).await?, original);
+            assert_eq!(get_message(&mut api, "s", seq).await?["data"], original["data"]);
         }
         Ok(())
     })
@@ -109,32 +116,35 @@ async fn a_missing_or_recreated_origin_is_followed() -> Result<()> {
     )
     .await?;
     api.fill("o.a", 5).await?;
-    until(api, "s", "/state/messages", 5).await?;
-    until(api, "m", "/state/messages", 5).await?;
-    api.done("STREAM.DELETE.o", &Value::Null).await?;
+    await_info(api, "s", "/state/messages", 5).await?;
+    await_info(api, "m", "/state/messages", 5).await?;
+    api.call_ok("STREAM.DELETE.o", &Value::Null).await?;
     let last = api.request("$JS.API.DIRECT.GET.o.o.a", &[], b"").await?;
     assert_eq!((last.header("Nats-Stream"), &*last.text()), (Some("m"), "5"));
 
     api.stream("o", json!({})).await?;
     api.fill("o.a", 2).await?;
-    until(api, "s", "/state/messages", 7).await?;
-    until(api, "m", "/mirror/error/err_code", 10029).await?;
+    await_info(api, "s", "/state/messages", 7).await?;
+    await_info(api, "m", "/mirror/error/err_code", 10029).await?;
     // The source position survives a purge of the copied messages.
-    api.done("STREAM.PURGE.s", &Value::Null).await?;
+    api.call_ok("STREAM.PURGE.s", &Value::Null).await?;
     server.restart(Signal::KILL)?;
     let api = &mut Api::open(&server).await?;
     api.stored("o.a", "last").await?;
-    assert_eq!(get(api, "s", 8).await?["data"], get(api, "o", 3).await?["data"]);
+    assert_eq!(
+        get_message(api, "s", 8).await?["data"],
+        get_message(api, "o", 3).await?["data"]
+    );
     Ok(())
 }
 
 #[tokio::test]
-async fn a_source_that_is_added_again_starts_where_it_is_told() -> Result<()> {
+async fn a_re_added_source_starts_at_its_configured_position() -> Result<()> {
     let server = jetstream::start("")?;
     let api = &mut Api::open(&server).await?;
     api.stream("o", json!({})).await?;
     api.fill("o.a", 3).await?;
-    let time = get(api, "o", 1).await?["time"].take();
+    let time = get_message(api, "o", 1).await?["time"].take();
     let cases = [
         ("by_seq", true, json!({"name": "o", "opt_start_seq": 2}), 2),
         ("by_time", true, json!({"name": "o", "opt_start_time": time}), 1),
@@ -145,10 +155,10 @@ async fn a_source_that_is_added_again_starts_where_it_is_told() -> Result<()> {
     let config = |name: &str, sources: Value| json!({"subjects": [name], "sources": sources});
     for (name, is_purged, ..) in &cases {
         configure(api, "CREATE", name, config(name, json!([{"name": "o"}]))).await?;
-        until(api, name, "/state/last_seq", 3).await?;
+        await_info(api, name, "/state/last_seq", 3).await?;
         configure(api, "UPDATE", name, config(name, json!([]))).await?;
         if *is_purged {
-            api.done(&format!("STREAM.PURGE.{name}"), &Value::Null).await?;
+            api.call_ok(&format!("STREAM.PURGE.{name}"), &Value::Null).await?;
         }
         // Add direct publishes, which the search for the last copied message must skip.
         api.fill(name, 300).await?;
@@ -159,18 +169,18 @@ async fn a_source_that_is_added_again_starts_where_it_is_told() -> Result<()> {
         let config = config(name, json!([source]));
         configure(api, "UPDATE", name, config.clone()).await?;
         let last_seq = 303 + (6 - first);
-        until(api, name, "/state/last_seq", last_seq).await?;
+        await_info(api, name, "/state/last_seq", last_seq).await?;
         assert_eq!(
-            get(api, name, 304).await?["data"],
-            get(api, "o", first).await?["data"],
+            get_message(api, name, 304).await?["data"],
+            get_message(api, "o", first).await?["data"],
             "{name}"
         );
 
         // An update that keeps the source does not restart it.
-        api.done(&format!("STREAM.PURGE.{name}"), &Value::Null).await?;
+        api.call_ok(&format!("STREAM.PURGE.{name}"), &Value::Null).await?;
         configure(api, "UPDATE", name, config).await?;
         assert_eq!(
-            until(api, name, "/sources/0/lag", 0).await?["state"]["last_seq"],
+            await_info(api, name, "/sources/0/lag", 0).await?["state"]["last_seq"],
             last_seq
         );
     }
@@ -187,24 +197,24 @@ async fn an_origin_keeps_messages_until_a_full_destination_takes_them() -> Resul
         let config =
             json!({"sources": [{"name": origin}], "retention": "workqueue", "discard": "new", "max_msgs": 3});
         configure(api, "CREATE", "s", config).await?;
-        worker(api, origin).await?;
+        create_worker(api, origin).await?;
         api.fill(&format!("{origin}.a"), 12).await?;
         assert_eq!(api.consume(origin, "c", 12).await?, numbers(1..=12));
-        until(api, origin, "/state/messages", 9).await?;
-        until(api, "s", "/sources/0/lag", 9).await?;
-        until(
+        await_info(api, origin, "/state/messages", 9).await?;
+        await_info(api, "s", "/sources/0/lag", 9).await?;
+        await_info(
             api,
             "s",
             "/sources/0/error/description",
             "maximum messages exceeded",
         )
         .await?;
-        worker(api, "s").await?;
+        create_worker(api, "s").await?;
         assert_eq!(api.consume("s", "c", 3).await?, numbers(1..=3));
         assert_eq!(api.consume("s", "c", 3).await?, numbers(4..=6));
-        api.done("STREAM.DELETE.s", &Value::Null).await?;
+        api.call_ok("STREAM.DELETE.s", &Value::Null).await?;
         assert_eq!(
-            until(api, origin, "/state/consumer_count", 1).await?["state"]["messages"],
+            await_info(api, origin, "/state/consumer_count", 1).await?["state"]["messages"],
             0
         );
     }
@@ -228,9 +238,9 @@ async fn a_source_acknowledges_for_a_named_consumer() -> Result<()> {
     for subject in ["o.a", "o.b", "o.a"] {
         api.stored(subject, "").await?;
     }
-    until(api, "s", "/state/messages", 2).await?;
+    await_info(api, "s", "/state/messages", 2).await?;
     assert_eq!(
-        until(api, "o", "/state/messages", 1).await?["state"]["first_seq"],
+        await_info(api, "o", "/state/messages", 1).await?["state"]["first_seq"],
         2
     );
     Ok(())
@@ -246,15 +256,15 @@ async fn a_mirror_acknowledges_nothing_uncopied_in_a_recreated_origin() -> Resul
     api.stored("o.a", "old").await?;
     let mirror = json!({"mirror": {"name": "o", "consumer": {"name": "c", "deliver_subject": "d"}}});
     configure(api, "CREATE", "m", mirror).await?;
-    until(api, "o", "/state/messages", 0).await?;
+    await_info(api, "o", "/state/messages", 0).await?;
 
-    api.done("STREAM.DELETE.o", &Value::Null).await?;
+    api.call_ok("STREAM.DELETE.o", &Value::Null).await?;
     api.stream("o", json!({"retention": "workqueue"})).await?;
     api.stored("o.a", "new").await?;
     api.consumer("o", "c", consumer).await?;
     let reason = "the origin was created again: create the mirror again too";
-    until(api, "m", "/mirror/error/description", reason).await?;
-    until(api, "o", "/state/messages", 1).await?;
+    await_info(api, "m", "/mirror/error/description", reason).await?;
+    await_info(api, "o", "/state/messages", 1).await?;
     Ok(())
 }
 
@@ -276,15 +286,15 @@ async fn a_message_that_never_fits_is_skipped_unless_that_would_lose_it() -> Res
         .await?;
     }
     assert_eq!(
-        until(api, "l", "/state/last_seq", 3).await?["state"]["messages"],
+        await_info(api, "l", "/state/last_seq", 3).await?["state"]["messages"],
         2
     );
     assert_eq!(
-        until(api, "w", "/mirror/error/err_code", 10029).await?["mirror"]["lag"],
+        await_info(api, "w", "/mirror/error/err_code", 10029).await?["mirror"]["lag"],
         2
     );
     configure(api, "UPDATE", "w", json!({"mirror": {"name": "workqueue"}})).await?;
-    until(api, "w", "/state/messages", 3).await.map(drop)
+    await_info(api, "w", "/state/messages", 3).await.map(drop)
 }
 
 async fn login(server: &Server, user: &str) -> Result<Api> {
@@ -292,7 +302,7 @@ async fn login(server: &Server, user: &str) -> Result<Api> {
 }
 
 #[tokio::test]
-async fn the_permissions_of_the_configuring_user_hold() -> Result<()> {
+async fn mirrors_and_sources_use_the_permissions_of_the_configuring_user() -> Result<()> {
     let server = jetstream::start(
         r#"authorization { users: [
         {user: admin, password: p},
@@ -304,7 +314,7 @@ async fn the_permissions_of_the_configuring_user_hold() -> Result<()> {
     let api = &mut login(&server, "admin").await?;
     api.stream("o", json!({})).await?;
     configure(api, "CREATE", "all", json!({"mirror": {"name": "o"}})).await?;
-    api.refused(
+    api.call_refused(
         10052,
         "STREAM.CREATE.x",
         &json!({"name": "x", "mirror": {"name": "$MQTT_msgs"}}),
@@ -344,7 +354,7 @@ async fn the_permissions_of_the_configuring_user_hold() -> Result<()> {
     }
 
     let reload = |from: &str, to: &str| {
-        let file = server.folder().join("server.conf");
+        let file = server.dir().join("server.conf");
         std::fs::write(&file, std::fs::read_to_string(&file)?.replace(from, to))?;
         server.signal(Signal::HUP)
     };
@@ -356,14 +366,14 @@ async fn the_permissions_of_the_configuring_user_hold() -> Result<()> {
     )
     .await?;
     api.stored("o.open", "1").await?;
-    until(api, "mine", "/state/messages", 1).await?;
+    await_info(api, "mine", "/state/messages", 1).await?;
     reload("o.secret", "o.open")?;
     server.await_log("Reloaded")?;
     api.stored("o.open", "2").await?;
     assert_eq!(
-        until(api, "mine", "/sources/0/error/err_code", 10045).await?["state"]["messages"],
+        await_info(api, "mine", "/sources/0/error/err_code", 10045).await?["state"]["messages"],
         1
     );
     reload("o.open", "o.secret")?;
-    until(api, "mine", "/state/messages", 2).await.map(drop)
+    await_info(api, "mine", "/state/messages", 2).await.map(drop)
 }

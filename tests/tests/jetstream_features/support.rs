@@ -13,8 +13,8 @@ use tokio::time::timeout;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Retries an idempotent operation until it succeeds or the overall timeout expires.
-pub async fn retry<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    operator::until(what, async || {
+pub async fn retry<T>(description: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    operator::until(description, async || {
         timeout(ATTEMPT_TIMEOUT, attempt()).await?.map(Some)
     })
     .await
@@ -22,7 +22,7 @@ pub async fn retry<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -
 
 /// Repeats `$JS.API.<route>` until it succeeds.
 pub async fn request(api: &mut Api, route: &str, body: &Value) -> Result<Value> {
-    retry(route, async || api.done(route, body).await).await
+    retry(route, async || api.call_ok(route, body).await).await
 }
 
 /// Creates a stream with three replicas, and returns a connection to one of its followers.
@@ -44,7 +44,9 @@ pub async fn follower(cluster: &Cluster, stream: &str) -> Result<Api> {
 pub async fn leader(cluster: &Cluster, via: usize, stream: &str) -> Result<usize> {
     let mut api = connect(cluster, via).await?;
     retry("the stream has a leader", async || {
-        let info = api.done(&format!("STREAM.INFO.{stream}"), &Value::Null).await?;
+        let info = api
+            .call_ok(&format!("STREAM.INFO.{stream}"), &Value::Null)
+            .await?;
         let name = info["cluster"]["leader"].as_str().context("no leader")?;
         Ok(name.trim_start_matches('n').parse::<usize>()?)
     })
@@ -110,7 +112,9 @@ pub async fn set_replicas(cluster: &Cluster, stream: &str, replicas: usize) -> R
 async fn await_replicas(cluster: &Cluster, stream: &str, replicas: usize) -> Result<()> {
     let mut api = connect(cluster, 0).await?;
     retry("all replicas are online", async || {
-        let info = api.done(&format!("STREAM.INFO.{stream}"), &Value::Null).await?;
+        let info = api
+            .call_ok(&format!("STREAM.INFO.{stream}"), &Value::Null)
+            .await?;
         let group = &info["cluster"];
         let followers = group["replicas"].as_array().map_or(&[][..], Vec::as_slice);
         ensure!(

@@ -35,10 +35,10 @@ async fn schedule(api: &mut Api, name: &str, pattern: &str) -> Result<u64> {
 }
 
 /// Waits until the stream's messages matching `filter` satisfy `predicate`, and returns them.
-async fn until(
+async fn await_messages(
     api: &mut Api,
     (stream, filter): (&str, &str),
-    test: impl Fn(&[Message]) -> bool,
+    predicate: impl Fn(&[Message]) -> bool,
 ) -> Result<Vec<Message>> {
     support::retry(filter, async || {
         let (mut messages, mut seq) = (Vec::new(), 1);
@@ -48,7 +48,7 @@ async fn until(
                 .request(&format!("$JS.API.DIRECT.GET.{stream}"), &[], request.as_bytes())
                 .await?;
             if message.status() == Some(404) {
-                ensure!(test(&messages), "{messages:?}");
+                ensure!(predicate(&messages), "{messages:?}");
                 return Ok(messages);
             }
             seq = message
@@ -86,9 +86,11 @@ async fn schedules_fire_once_across_disruptions() -> Result<()> {
             api.call("STREAM.MSG.DELETE.s", &json!({"seq": seq})).await
         })
         .await?;
-        let stopped = until(&mut api, ("s", "s.fired.stopped"), |_| true).await?.len();
+        let stopped = await_messages(&mut api, ("s", "s.fired.stopped"), |_| true)
+            .await?
+            .len();
 
-        let mut ticks = until(&mut api, ("s", "s.fired.tick"), |ticks| !ticks.is_empty()).await?;
+        let mut ticks = await_messages(&mut api, ("s", "s.fired.tick"), |ticks| !ticks.is_empty()).await?;
         for disruption in Disruption::ALL {
             let next = ticks
                 .last()
@@ -103,14 +105,16 @@ async fn schedules_fire_once_across_disruptions() -> Result<()> {
                 .await?;
             }
             api = disruption.apply(cluster, "s").await?;
-            let before = until(&mut api, ("s", "s.fired.tick"), |_| true).await?.len();
-            ticks = until(&mut api, ("s", "s.fired.tick"), |ticks| ticks.len() > before).await?;
+            let before = await_messages(&mut api, ("s", "s.fired.tick"), |_| true)
+                .await?
+                .len();
+            ticks = await_messages(&mut api, ("s", "s.fired.tick"), |ticks| ticks.len() > before).await?;
         }
         assert!(
             ticks.is_sorted_by(|a, b| a.header("Nats-Schedule-Next") < b.header("Nats-Schedule-Next")),
             "{ticks:?}"
         );
-        until(&mut api, ("s", "s.schedule.once.*"), <[_]>::is_empty).await?;
+        await_messages(&mut api, ("s", "s.schedule.once.*"), <[_]>::is_empty).await?;
         let info = support::request(
             &mut api,
             "STREAM.INFO.s",
@@ -123,7 +127,9 @@ async fn schedules_fire_once_across_disruptions() -> Result<()> {
             "{counts:?}"
         );
         assert_eq!(
-            until(&mut api, ("s", "s.fired.stopped"), |_| true).await?.len(),
+            await_messages(&mut api, ("s", "s.fired.stopped"), |_| true)
+                .await?
+                .len(),
             stopped
         );
         Ok(())
@@ -144,14 +150,14 @@ async fn keys_expire_with_one_marker_across_disruptions() -> Result<()> {
             }
             api = disruption.apply(cluster, "s").await?;
         }
-        until(&mut api, ("s", "s.key.*"), |keys| keys.iter().all(|key| key.header("Nats-Marker-Reason") == Some("MaxAge"))).await?;
+        await_messages(&mut api, ("s", "s.key.*"), |keys| keys.iter().all(|key| key.header("Nats-Marker-Reason") == Some("MaxAge"))).await?;
         let info = support::request(&mut api, "STREAM.INFO.s", &Value::Null).await?;
         assert!(info["state"]["messages"] == 8 && info["state"]["last_seq"] == 14, "{info}");
 
         for key in ["duplicate_window", "max_age"] {
             update(&mut api, "s", key, json!(100_000_000)).await?;
         }
-        until(&mut api, ("s", "s.>"), |left| matches!(left, [only] if only.header("Nats-TTL") == Some("never"))).await.map(drop)
+        await_messages(&mut api, ("s", "s.>"), |left| matches!(left, [only] if only.header("Nats-TTL") == Some("never"))).await.map(drop)
     })
     .await
 }
@@ -182,7 +188,7 @@ async fn copies_expire_once_their_stream_allows_it() -> Result<()> {
             ],
         )
         .await?;
-        until(&mut api, ("archive", "s.a"), |copies| !copies.is_empty()).await?;
+        await_messages(&mut api, ("archive", "s.a"), |copies| !copies.is_empty()).await?;
         put(
             &mut api,
             "s.done",
@@ -209,9 +215,9 @@ async fn copies_expire_once_their_stream_allows_it() -> Result<()> {
             })
             .await?;
         }
-        until(&mut api, ("archive", "s.a"), |copies| !copies.is_empty()).await?;
+        await_messages(&mut api, ("archive", "s.a"), |copies| !copies.is_empty()).await?;
         update(&mut api, "archive", "allow_msg_ttl", json!(true)).await?;
-        until(&mut api, ("archive", "s.a"), <[_]>::is_empty)
+        await_messages(&mut api, ("archive", "s.a"), <[_]>::is_empty)
             .await
             .map(drop)
     })

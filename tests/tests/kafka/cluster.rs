@@ -7,10 +7,10 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::{kafka_python, natscli};
 use mainstem_tests::kafka::{Client, address, kcat, run, start_cluster};
-use mainstem_tests::server::{PATIENCE, Server};
+use mainstem_tests::server::{Server, WAIT_TIMEOUT};
 
 #[test]
-fn each_node_tells_of_all_and_leads_some() -> Result<()> {
+fn every_node_lists_all_brokers_and_serves_the_topic() -> Result<()> {
     let nodes = start_cluster()?;
     kcat(&nodes[0], &["-t", "t", "-P"], "x\n")?;
     for node in &nodes {
@@ -26,7 +26,7 @@ fn each_node_tells_of_all_and_leads_some() -> Result<()> {
 
 /// Kills each node in turn, to cover the loss of both the partition leader and the group coordinator.
 #[test]
-fn producers_and_groups_go_on_without_a_node() -> Result<()> {
+fn producers_and_groups_survive_the_loss_of_a_node() -> Result<()> {
     for victim in 0..3 {
         let mut nodes = start_cluster()?;
         let addresses = nodes.iter().map(address).collect::<Result<Vec<_>>>()?;
@@ -36,16 +36,16 @@ fn producers_and_groups_go_on_without_a_node() -> Result<()> {
             .spawn()?;
         let stdout = client.stdout.take().context("it has an output")?;
         let mut lines = BufReader::new(stdout).lines();
-        let begun = lines.next().context("it said nothing")??;
-        assert_eq!(begun, "half");
+        let first_line = lines.next().context("it said nothing")??;
+        assert_eq!(first_line, "half");
         drop(nodes.remove(victim));
         // If the client fails, its stderr has the reason.
-        let told = lines.next().transpose()?.unwrap_or_default();
+        let last_line = lines.next().transpose()?.unwrap_or_default();
         let output = client.wait_with_output()?;
         let logs: Vec<String> = nodes.iter().map(Server::log).collect();
         ensure!(
-            output.status.success() && told == "all",
-            "without node {victim}: {told}\n{}\n{}",
+            output.status.success() && last_line == "all",
+            "without node {victim}: {last_line}\n{}\n{}",
             String::from_utf8_lossy(&output.stderr),
             logs.join("\n")
         );
@@ -55,18 +55,18 @@ fn producers_and_groups_go_on_without_a_node() -> Result<()> {
 
 /// Polls a node's metadata until it lists `count` brokers.
 fn await_brokers(node: &Server, count: usize) -> Result<()> {
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let listed = kcat(node, &["-L"], "")?;
         if listed.contains(&format!(" {count} brokers")) {
             return Ok(());
         }
-        ensure!(Instant::now() < until, "{listed}");
+        ensure!(Instant::now() < deadline, "{listed}");
     }
 }
 
 #[test]
-fn a_node_that_reaches_no_majority_still_tells_of_the_others() -> Result<()> {
+fn a_node_without_quorum_still_lists_all_brokers() -> Result<()> {
     let mut nodes = start_cluster()?;
     await_brokers(&nodes[0], 3)?;
     kcat(&nodes[0], &["-t", "t", "-P"], "x\n")?;
@@ -89,30 +89,33 @@ fn a_node_that_reaches_no_majority_still_tells_of_the_others() -> Result<()> {
 
 /// Polls until all nodes report the same leader with an epoch greater than `after`, and returns that epoch.
 fn await_epoch(nodes: &[Server], after: i32) -> Result<i32> {
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let told = nodes.iter().map(|node| Client::open(node)?.leader("TOPIC"));
-        let told: Vec<_> = told.collect::<Result<_>>()?;
-        if told.iter().all(|one| *one == told[0] && one.1 > after) {
-            return Ok(told[0].1);
+        let leaders = nodes.iter().map(|node| Client::open(node)?.leader("TOPIC"));
+        let leaders: Vec<_> = leaders.collect::<Result<_>>()?;
+        if leaders
+            .iter()
+            .all(|leader| *leader == leaders[0] && leader.1 > after)
+        {
+            return Ok(leaders[0].1);
         }
-        ensure!(Instant::now() < until, "{told:?} after {after}");
+        ensure!(Instant::now() < deadline, "{leaders:?} after {after}");
     }
 }
 
 /// With one replica, the other two nodes are outside the Raft group and learn the epoch only from the leader.
 #[test]
-fn the_epoch_grows_with_each_leader_and_each_move() -> Result<()> {
+fn the_leader_epoch_increases_with_each_election_and_stream_move() -> Result<()> {
     let nodes = start_cluster()?;
     let (url, mut epoch) = (format!("nats://{}", nodes[0].nats_address()?), -1);
-    for order in [
+    for command in [
         "stream add TOPIC --subjects t --replicas 3 --defaults",
         "stream cluster step-down TOPIC --force",
         "stream edit TOPIC --replicas 1 --force",
         "stream edit TOPIC --replicas 3 --force",
     ] {
-        run(natscli(&url)?.args(order.split(' ')), "")?;
-        epoch = await_epoch(&nodes, epoch).context(order)?;
+        run(natscli(&url)?.args(command.split(' ')), "")?;
+        epoch = await_epoch(&nodes, epoch).context(command)?;
     }
     Ok(())
 }

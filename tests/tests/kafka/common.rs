@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use mainstem_tests::protocols::{Endpoint, Protocol, retry};
-use mainstem_tests::server::{PATIENCE, Server, Signal};
+use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::watch;
 
 /// Returns the server's addresses for connecting as `user`, whose password equals its name.
@@ -13,16 +13,16 @@ pub fn endpoint(server: &Server, user: &str) -> Endpoint {
         user: user.to_owned(),
         gateway: None,
         replicas: 1,
-        timeout: PATIENCE,
+        timeout: WAIT_TIMEOUT,
     }
 }
 
 pub fn reload(server: &Server, yaml: &str) -> Result<()> {
     let reloads = || server.log().matches("Reloaded server configuration").count();
     let before = reloads();
-    std::fs::write(server.folder().join("mainstem.yaml"), yaml)?;
+    std::fs::write(server.dir().join("mainstem.yaml"), yaml)?;
     server.signal(Signal::HUP)?;
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         ensure!(reloads() > before, "{}", server.log());
         Ok(())
     })

@@ -21,17 +21,17 @@ fn run(node: &Server, checks: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn transactions_are_seen_whole_or_not_at_all() -> Result<()> {
+fn transactions_are_atomic() -> Result<()> {
     on_one_and_three(|nodes| run(&nodes[0], &["isolation", "fencing", "offsets", "other_protocols"]))
 }
 
 #[test]
-fn of_each_key_the_last_record_stays() -> Result<()> {
+fn compaction_keeps_the_last_record_of_each_key() -> Result<()> {
     on_one_and_three(|nodes| run(&nodes[0], &["compaction"]))
 }
 
 #[test]
-fn records_are_found_by_the_times_of_their_producers() -> Result<()> {
+fn offsets_are_looked_up_by_producer_timestamp() -> Result<()> {
     on_one_and_three(|nodes| run(&nodes[0], &["times"]))
 }
 
@@ -41,15 +41,15 @@ fn the_broker_assigns_partitions() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_partition_moves_without_what_was_removed_of_its_batches() -> Result<()> {
+async fn a_partition_move_does_not_restore_deleted_records() -> Result<()> {
     let nodes = start_cluster()?;
     kcat(&nodes[0], &["-t", "t", "-P", "-X", "linger.ms=500"], "a\nb\nc\n")?;
     let mut api = Api::open(&nodes[0]).await?;
-    api.done("STREAM.MSG.DELETE.t", &json!({"seq": 2})).await?;
-    let mut info = api.done("STREAM.INFO.t", &Value::Null).await?;
+    api.call_ok("STREAM.MSG.DELETE.t", &json!({"seq": 2})).await?;
+    let mut info = api.call_ok("STREAM.INFO.t", &Value::Null).await?;
     assert_eq!(info["config"]["num_replicas"], 3);
     info["config"]["num_replicas"] = 1.into();
-    api.done("STREAM.UPDATE.t", &info["config"]).await?;
+    api.call_ok("STREAM.UPDATE.t", &info["config"]).await?;
     let has_moved = |node: &Server| node.log().contains("stream move completed");
     until("it has moved", async || {
         Ok(nodes.iter().any(has_moved).then_some(()))
@@ -60,7 +60,7 @@ async fn a_partition_moves_without_what_was_removed_of_its_batches() -> Result<(
 }
 
 #[test]
-fn operators_see_how_far_groups_are_behind() -> Result<()> {
+fn group_lag_is_shown_by_the_cli_and_metrics() -> Result<()> {
     on_one_and_three(|nodes| {
         kcat(&nodes[0], &["-t", "t", "-P"], "a\n")?;
         kcat(
@@ -70,14 +70,14 @@ fn operators_see_how_far_groups_are_behind() -> Result<()> {
         )?;
         kcat(&nodes[0], &["-t", "t", "-P"], "b\nc\n")?;
         for node in nodes {
-            let groups = |more: &[&str]| -> Result<String> {
+            let groups = |extra_args: &[&str]| -> Result<String> {
                 let mut command = Command::new(std::fs::canonicalize(binaries::broker()?)?);
                 let url = format!("nats://{}", node.nats_address()?);
-                let said = command
+                let output = command
                     .args(["kafka", "groups", "--server", &url])
-                    .args(more)
+                    .args(extra_args)
                     .output()?;
-                Ok(String::from_utf8([said.stdout, said.stderr].concat())?
+                Ok(String::from_utf8([output.stdout, output.stderr].concat())?
                     .split_whitespace()
                     .collect::<Vec<_>>()
                     .join(" "))
@@ -93,17 +93,17 @@ fn operators_see_how_far_groups_are_behind() -> Result<()> {
             assert!(groups(&["other"])?.contains("group \"other\" not found"));
         }
         // Only the coordinator reports the lag, and it can change between the scrapes of two nodes.
-        let wanted = r#"mainstem_kafka_group_lag{account="$G",group="a \"group\"",topic="t"} 2"#;
+        let expected = r#"mainstem_kafka_group_lag{account="$G",group="a \"group\"",topic="t"} 2"#;
         Runtime::new()?.block_on(until("one node reports the lag", async || {
-            let mut figures = String::new();
+            let mut metrics = String::new();
             for node in nodes {
-                figures += &watch::text(node, "/metrics")?;
+                metrics += &watch::text(node, "/metrics")?;
             }
-            let lags: Vec<_> = figures
+            let lags: Vec<_> = metrics
                 .lines()
                 .filter(|line| line.starts_with("mainstem_kafka_group_lag"))
                 .collect();
-            ensure!(lags == [wanted], "{lags:?}");
+            ensure!(lags == [expected], "{lags:?}");
             Ok(Some(()))
         }))
     })

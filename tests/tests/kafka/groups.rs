@@ -15,12 +15,12 @@ const REBALANCE_IN_PROGRESS: i16 = 27;
 const MEMBER_ID_REQUIRED: i16 = 79;
 const NOT_COORDINATOR: i16 = 16;
 
-fn text(text: &str) -> Vec<u8> {
+fn encode_string(text: &str) -> Vec<u8> {
     [&(text.len() as i16).to_be_bytes()[..], text.as_bytes()].concat()
 }
 
-fn number(answer: &[u8], at: usize) -> Result<i16> {
-    let bytes = answer.get(at..).and_then(|rest| rest.first_chunk());
+fn read_i16(response: &[u8], at: usize) -> Result<i16> {
+    let bytes = response.get(at..).and_then(|rest| rest.first_chunk());
     Ok(i16::from_be_bytes(*bytes.context("the answer is short")?))
 }
 
@@ -28,59 +28,59 @@ fn number(answer: &[u8], at: usize) -> Result<i16> {
 fn join(client: &mut Client, version: i16, member: &str) -> Result<()> {
     let half_an_hour = 1_800_000_i32.to_be_bytes();
     let message = [
-        &text("g")[..],
+        &encode_string("g")[..],
         &half_an_hour,
         &half_an_hour,
-        &text(member),
-        &text("consumer"),
+        &encode_string(member),
+        &encode_string("consumer"),
         &[0, 0, 0, 1],
-        &text("range"),
+        &encode_string("range"),
         &[0; 4],
     ];
     client.send(JOIN_GROUP, version, &message.concat())
 }
 
 /// Reads a JoinGroup response, and returns its error code and member ID.
-fn joined(client: &mut Client) -> Result<(i16, String)> {
-    let answer = client.answer()?;
+fn read_join_response(client: &mut Client) -> Result<(i16, String)> {
+    let response = client.read_response()?;
     // The generation ID is followed by the protocol name, the leader ID and the member ID.
     let mut at = 10;
     for _ in 0..2 {
-        at += 2 + number(&answer, at)? as usize;
+        at += 2 + read_i16(&response, at)? as usize;
     }
-    let member = &answer[at + 2..][..number(&answer, at)? as usize];
-    Ok((number(&answer, 4)?, String::from_utf8(member.to_vec())?))
+    let member = &response[at + 2..][..read_i16(&response, at)? as usize];
+    Ok((read_i16(&response, 4)?, String::from_utf8(member.to_vec())?))
 }
 
 /// Returns the coordinator of group `g`.
 async fn coordinator(nodes: &[Server]) -> Result<&Server> {
     let mut client = Client::open(&nodes[0])?;
     operator::until("a coordinator", async || {
-        client.send(FIND_COORDINATOR, 0, &text("g"))?;
-        let answer = client.answer()?;
-        let port = answer.last_chunk().map(|port| i32::from_be_bytes(*port));
-        let is_it = |node: &&Server| address(node).is_ok_and(|at| Some(at.port().into()) == port);
-        Ok(nodes.iter().find(is_it))
+        client.send(FIND_COORDINATOR, 0, &encode_string("g"))?;
+        let response = client.read_response()?;
+        let port = response.last_chunk().map(|port| i32::from_be_bytes(*port));
+        let has_port = |node: &&Server| address(node).is_ok_and(|at| Some(at.port().into()) == port);
+        Ok(nodes.iter().find(has_port))
     })
     .await
 }
 
 /// Starts a rebalance that cannot complete. Returns the coordinator, and a client whose JoinGroup waits for another member to
 /// rejoin. Returns `None` if the coordinator changed meanwhile, which is common in a new cluster.
-async fn waiting(nodes: &[Server]) -> Result<Option<(&Server, Client)>> {
+async fn start_stalled_rebalance(nodes: &[Server]) -> Result<Option<(&Server, Client)>> {
     let node = coordinator(nodes).await?;
     let (mut silent, mut waiting) = (Client::open(node)?, Client::open(node)?);
     join(&mut silent, 3, "")?;
-    let (code, member) = joined(&mut silent)?;
+    let (code, member) = read_join_response(&mut silent)?;
     if code == NOT_COORDINATOR {
         return Ok(None);
     }
     assert_eq!(code, 0);
     join(&mut waiting, 3, "")?;
-    let beat = [&text("g")[..], &[0, 0, 0, 1], &text(&member)].concat();
+    let heartbeat = [&encode_string("g")[..], &[0, 0, 0, 1], &encode_string(&member)].concat();
     let code = operator::until("a second member", async || {
-        silent.send(HEARTBEAT, 0, &beat)?;
-        let code = number(&silent.answer()?, 0)?;
+        silent.send(HEARTBEAT, 0, &heartbeat)?;
+        let code = read_i16(&silent.read_response()?, 0)?;
         Ok(Some(code).filter(|code| *code != 0))
     });
     match code.await? {
@@ -93,29 +93,30 @@ async fn waiting(nodes: &[Server]) -> Result<Option<(&Server, Client)>> {
 }
 
 #[tokio::test]
-async fn who_waits_for_others_is_sent_to_the_next_coordinator() -> Result<()> {
+async fn a_pending_join_gets_not_coordinator_after_a_stepdown() -> Result<()> {
     let nodes = start_cluster()?;
-    let (node, mut client) = operator::until("a group", async || waiting(&nodes).await).await?;
+    let (node, mut client) =
+        operator::until("a group", async || start_stalled_rebalance(&nodes).await).await?;
     let mut api = Api::open(node).await?;
-    api.done("STREAM.LEADER.STEPDOWN.$KAFKA_offsets", &Value::Null)
+    api.call_ok("STREAM.LEADER.STEPDOWN.$KAFKA_offsets", &Value::Null)
         .await?;
-    assert_eq!(joined(&mut client)?.0, NOT_COORDINATOR);
+    assert_eq!(read_join_response(&mut client)?.0, NOT_COORDINATOR);
     Ok(())
 }
 
 #[tokio::test]
-async fn the_id_of_a_new_member_is_kept_for_it() -> Result<()> {
+async fn a_pending_member_id_survives_a_metrics_scrape() -> Result<()> {
     let server = start("")?;
     kcat(&server, &["-t", "t", "-P"], "x\n")?;
     coordinator(std::slice::from_ref(&server)).await?;
     let mut client = Client::open(&server)?;
     join(&mut client, 4, "")?;
-    let (code, member) = joined(&mut client)?;
+    let (code, member) = read_join_response(&mut client)?;
     assert_eq!(code, MEMBER_ID_REQUIRED);
     // A metrics scrape evicts unused groups. It must keep this one, which has a pending member ID.
     let metrics = watch::text(&server, "/metrics")?;
     ensure!(metrics.contains("mainstem_kafka_"), "{metrics}");
     join(&mut client, 4, &member)?;
-    assert_eq!(joined(&mut client)?, (0, member));
+    assert_eq!(read_join_response(&mut client)?, (0, member));
     Ok(())
 }

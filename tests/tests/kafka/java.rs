@@ -43,15 +43,15 @@ TopicCommand --delete --topic t | ";
 fn kafkas_tools_work() -> Result<()> {
     on_one_and_three(|nodes| {
         for step in STEPS.lines() {
-            let (line, wanted) = step.split_once(" |").context("a step")?;
+            let (line, expected) = step.split_once(" |").context("a step")?;
             let (tool, arguments) = line.split_once(' ').context("a tool")?;
             let mut command = java()?;
             command.arg(format!("org.apache.kafka.tools.{tool}"));
             command
                 .args(["--bootstrap-server", &bootstrap(&addresses(nodes)?)])
                 .args(arguments.split(' '));
-            let said = run(&mut command, "one\ntwo\n")?;
-            ensure!(said.contains(wanted.trim()), "{line}: {said}");
+            let output = run(&mut command, "one\ntwo\n")?;
+            ensure!(output.contains(expected.trim()), "{line}: {output}");
         }
         Ok(())
     })
@@ -67,9 +67,9 @@ fn kafka_streams_counts_exactly_while_each_node_is_killed() -> Result<()> {
         .arg(bootstrap(&addresses(&nodes)?))
         .arg(state.path());
     let mut client = command.stdout(Stdio::piped()).spawn()?;
-    let mut said = BufReader::new(client.stdout.take().context("it has an output")?).lines();
+    let mut output = BufReader::new(client.stdout.take().context("it has an output")?).lines();
     for node in &mut nodes {
-        assert_eq!(said.next().transpose()?.as_deref(), Some("a quarter"));
+        assert_eq!(output.next().transpose()?.as_deref(), Some("a quarter"));
         node.restart(Signal::KILL)?;
     }
     ensure!(client.wait()?.success(), "the counts are not right");

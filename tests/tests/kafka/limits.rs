@@ -8,14 +8,14 @@ use anyhow::{Context, Result};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::{Client, batch, launch, start};
 use mainstem_tests::protocols::{Client as _, Kafka, Message, Nats, Protocol, retry};
-use mainstem_tests::server::{PATIENCE, Server};
+use mainstem_tests::server::{Server, WAIT_TIMEOUT};
 use mainstem_tests::{amqp, watch};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use crate::common::{endpoint, fetch_request, ints, list, reload, string};
-use crate::malformed::packed;
+use crate::malformed::gzip_batch;
 use crate::users::login;
 
 const CAP_BYTES: u64 = 1 << 30;
@@ -66,7 +66,7 @@ fn record(value_bytes: usize) -> Vec<u8> {
 }
 
 /// Announces a 60 MiB message, and sends 56 MiB of it or as much as the broker reads.
-fn send_partly(server: &Server, protocol: Protocol) -> Result<TcpStream> {
+fn send_partial_message(server: &Server, protocol: Protocol) -> Result<TcpStream> {
     const BYTES: i32 = 60 << 20;
     let mut stream = TcpStream::connect(server.address(protocol.name())?)?;
     let frame = |kind: u8, payload: &[u8]| {
@@ -110,7 +110,7 @@ fn send_partly(server: &Server, protocol: Protocol) -> Result<TcpStream> {
             )
         }
     };
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     stream.write_all(hello)?;
     stream.read_exact(&mut [0][..hello.len().min(1)])?;
     stream.write_all(&start)?;
@@ -125,25 +125,25 @@ fn half_sent_requests_of_any_protocol_share_a_budget() -> Result<()> {
     let yaml = "nats: {max_payload: 64MiB}\nmqtt: {max_packet: 64MiB}\nstomp: {max_frame: 64MiB}\namqp: {max_message: 64MiB}";
     for protocol in Protocol::ALL {
         let server = start_capped(yaml)?;
-        let held = std::thread::scope(|scope| {
+        let connections = std::thread::scope(|scope| {
             let senders: Vec<_> = (0..24)
-                .map(|_| scope.spawn(|| send_partly(&server, protocol)))
+                .map(|_| scope.spawn(|| send_partial_message(&server, protocol)))
                 .collect();
             senders
                 .into_iter()
                 .map(|sender| sender.join().unwrap())
                 .collect::<Result<Vec<_>>>()
         });
-        let held = held.with_context(|| format!("{protocol}: {}", server.log()))?;
+        let connections = connections.with_context(|| format!("{protocol}: {}", server.log()))?;
         assert_healthy(&server).context(protocol)?;
         assert!(
             watch::memory(&server)?.peak > 128 << 20,
             "{protocol} buffered nothing: {}",
             server.log()
         );
-        drop(held);
+        drop(connections);
         // Closing the connections releases the budget.
-        let large = retry(PATIENCE, || {
+        let large = retry(WAIT_TIMEOUT, || {
             Client::open(&server)?.produce("unknown", &vec![0; 8 << 20])
         })
         .context(protocol)?;
@@ -157,14 +157,14 @@ fn long_lists_are_rejected_or_answered_once() -> Result<()> {
     let server = start_capped("")?;
     assert_healthy(&server)?;
     let mut client = Client::open(&server)?;
-    let mut ask = |key, version, parts: &[Vec<u8>]| {
+    let mut call = |key, version, parts: &[Vec<u8>]| {
         client
             .send(key, version, &parts.concat())
-            .and_then(|()| client.answer())
+            .and_then(|()| client.read_response())
     };
     let topic = || list(1, &string("t"));
     // FindCoordinator, then OffsetCommit with the longest metadata.
-    ask(10, 0, &[string("g")])?;
+    call(10, 0, &[string("g")])?;
     let commit = [
         string("g"),
         ints(&[-1]),
@@ -174,7 +174,7 @@ fn long_lists_are_rejected_or_answered_once() -> Result<()> {
         ints(&[1, 0, 0, 1]),
         string(&"m".repeat(4096)),
     ];
-    assert!(ask(8, 2, &commit)?.ends_with(&[0, 0]));
+    assert!(call(8, 2, &commit)?.ends_with(&[0, 0]));
     // OffsetFetch, Fetch, Metadata and DescribeGroups.
     let requests = |count| {
         [
@@ -186,12 +186,12 @@ fn long_lists_are_rejected_or_answered_once() -> Result<()> {
     };
     for ((key, version, once), (_, _, repeated)) in requests(1).into_iter().zip(requests(100_000)) {
         assert!(
-            ask(key, version, &once)? == ask(key, version, &repeated)?,
+            call(key, version, &once)? == call(key, version, &repeated)?,
             "API {key}"
         );
     }
     // OffsetFetch v8 for all offsets of one group, 100,000 times.
-    let groups = ask(
+    let groups = call(
         9,
         8,
         &[
@@ -202,11 +202,11 @@ fn long_lists_are_rejected_or_answered_once() -> Result<()> {
     )?;
     assert!(groups.len() < 40 << 20 && groups[groups.len() - 4..].starts_with(&POLICY_VIOLATION));
     // DescribeConfigs.
-    assert!(ask(32, 1, &[list(100_000, b"\x02\0\x01t\xff\xff\xff\xff"), vec![1]])?.len() < 64 << 20);
+    assert!(call(32, 1, &[list(100_000, b"\x02\0\x01t\xff\xff\xff\xff"), vec![1]])?.len() < 64 << 20);
     for (key, version, request) in requests(200_000) {
         let mut client = Client::open(&server)?;
         client.send(key, version, &request.concat())?;
-        client.end()?;
+        client.expect_close()?;
     }
     assert_healthy(&server)
 }
@@ -219,7 +219,7 @@ fn group_members_of_an_account_have_a_memory_limit() -> Result<()> {
         // FindCoordinator, then JoinGroup with 7 MiB of metadata.
         let mut client = Client::open(&server)?;
         client.send(10, 0, &string("g"))?;
-        client.answer()?;
+        client.read_response()?;
         let join = [
             string(&group.to_string()),
             ints(&[600_000]),
@@ -229,7 +229,7 @@ fn group_members_of_an_account_have_a_memory_limit() -> Result<()> {
             list(7 << 20, &[0]),
         ];
         client.send(11, 0, &join.concat())?;
-        codes.push(client.answer()?[1]);
+        codes.push(client.read_response()?[1]);
     }
     assert_eq!(codes, [&[0; 18][..], &[81; 2]].concat());
     assert_healthy(&server)
@@ -240,14 +240,14 @@ fn highly_compressed_batches_are_readable_or_rejected() -> Result<()> {
     let server = start_capped("")?;
     let mut client = Client::open(&server)?;
     assert_eq!(
-        client.produce("t", &packed(140, &record(500_000))?)?.0,
+        client.produce("t", &gzip_batch(140, &record(500_000))?)?.0,
         MESSAGE_TOO_LARGE
     );
-    assert_eq!(client.produce("t", &packed(30, &record(500_000))?)?, (0, 0));
+    assert_eq!(client.produce("t", &gzip_batch(30, &record(500_000))?)?, (0, 0));
     Runtime::new()?.block_on(async {
         let mut api = Api::open(&server).await?;
-        api.done("STREAM.MSG.GET.t", &json!({"seq": 30})).await?;
-        api.done("STREAM.MSG.DELETE.t", &json!({"seq": 2})).await?;
+        api.call_ok("STREAM.MSG.GET.t", &json!({"seq": 30})).await?;
+        api.call_ok("STREAM.MSG.DELETE.t", &json!({"seq": 2})).await?;
         api.consumer("t", "c", json!({"ack_policy": "explicit"})).await?;
         let (messages, _) = api.fetch("t", "c", json!({"batch": 29})).await?;
         assert!(messages.len() == 29 && messages.iter().all(|message| message.payload.len() == 500_000));
@@ -285,7 +285,7 @@ fn account_limits_apply_to_records_and_topics() -> Result<()> {
             ]
             .concat(),
         )?;
-        anyhow::Ok(client.answer()?[11..13].to_vec())
+        anyhow::Ok(client.read_response()?[11..13].to_vec())
     };
     assert_eq!(create(&mut client, 5, "-1")?, POLICY_VIOLATION);
     // Only partition 0 fits.
@@ -297,18 +297,18 @@ fn account_limits_apply_to_records_and_topics() -> Result<()> {
         0,
         &[list(1, &string("t")), ints(&[5, -1, 30_000]), vec![0]].concat(),
     )?;
-    assert_eq!(client.answer()?[11..13], POLICY_VIOLATION);
+    assert_eq!(client.read_response()?[11..13], POLICY_VIOLATION);
     let names = Runtime::new()?.block_on(async {
         Api::login(&server, r#""user":"a","pass":"a""#)
             .await?
-            .done("STREAM.NAMES", &Value::Null)
+            .call_ok("STREAM.NAMES", &Value::Null)
             .await
     })?;
     assert_eq!(names["streams"], json!(["t"]));
 
-    assert_eq!(client.produce("t", &packed(10, &record(1024))?)?.0, 0);
+    assert_eq!(client.produce("t", &gzip_batch(10, &record(1024))?)?.0, 0);
     assert_eq!(
-        client.produce("t", &packed(1, &record(1025))?)?.0,
+        client.produce("t", &gzip_batch(1, &record(1025))?)?.0,
         MESSAGE_TOO_LARGE
     );
     let mut plain = Kafka::connect(&endpoint(&server, "a"))?;

@@ -53,9 +53,9 @@ fn config(tls: &Value) -> Value {
     config
 }
 
-fn run(task: &str, authority: &Authority, given: &[Value]) -> Result<()> {
+fn run(task: &str, authority: &Authority, cases: &[Value]) -> Result<()> {
     let ca = authority.path("ca.pem").display().to_string();
-    Client::Python.passes("listeners", &[task, &ca, &json!(given).to_string()], &[task])
+    Client::Python.passes("listeners", &[task, &ca, &json!(cases).to_string()], &[task])
 }
 
 fn port(server: &Server, listener: &str) -> u16 {
@@ -104,7 +104,7 @@ fn certificates_stay_required_beside_a_plaintext_port_with_passwords() -> Result
     certificates_only["plaintext_port"] = json!("off");
     let mut open = config(&certificates_only);
     open["auth"] = Value::Null;
-    std::fs::write(server.folder().join("mainstem.yaml"), open.to_string())?;
+    std::fs::write(server.dir().join("mainstem.yaml"), open.to_string())?;
     server.signal(Signal::HUP)?;
     server.await_log("Failed to reload server configuration: nats.tls.plaintext_port stays open")?;
     Ok(())
@@ -176,7 +176,7 @@ fn clients_get_all_brokers_of_their_listener_with_racks() -> Result<()> {
         ("kafka_external", "localhost", true),
         ("kafka_external_plaintext", "localhost", false),
     ];
-    let given = listeners.map(|(name, host, tls)| {
+    let cases = listeners.map(|(name, host, tls)| {
         let brokers = nodes
             .iter()
             .zip(zones)
@@ -184,5 +184,5 @@ fn clients_get_all_brokers_of_their_listener_with_racks() -> Result<()> {
         let brokers: Vec<_> = brokers.collect();
         json!([name, port(&nodes[0], name), tls, brokers])
     });
-    run("kafka", &authority, &given)
+    run("kafka", &authority, &cases)
 }

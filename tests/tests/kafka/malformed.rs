@@ -15,7 +15,7 @@ const METADATA: i16 = 3;
 const API_VERSIONS: i16 = 18;
 
 #[test]
-fn who_does_not_speak_kafka_is_cut() -> Result<()> {
+fn malformed_requests_close_the_connection() -> Result<()> {
     let server = start("")?;
     for bytes in [
         &[255; 8][..],
@@ -25,8 +25,8 @@ fn who_does_not_speak_kafka_is_cut() -> Result<()> {
         &[127, 0, 0, 0],
     ] {
         let mut client = Client::open(&server)?;
-        client.raw(bytes)?;
-        client.end()?;
+        client.send_raw(bytes)?;
+        client.expect_close()?;
     }
     for (key, version, message) in [
         (1000, 0, &b""[..]),
@@ -38,7 +38,7 @@ fn who_does_not_speak_kafka_is_cut() -> Result<()> {
     ] {
         let mut client = Client::open(&server)?;
         client.send(key, version, message)?;
-        client.end()?;
+        client.expect_close()?;
     }
     kcat(&server, &["-t", "t", "-P"], "still there\n")?;
     assert_eq!(
@@ -49,27 +49,27 @@ fn who_does_not_speak_kafka_is_cut() -> Result<()> {
 }
 
 #[test]
-fn a_client_from_the_future_is_told_what_there_is() -> Result<()> {
+fn an_unsupported_api_versions_request_gets_the_supported_range() -> Result<()> {
     let server = start("")?;
     let mut client = Client::open(&server)?;
     client.send(API_VERSIONS, 99, b"whatever")?;
-    let answer = client.answer()?;
+    let response = client.read_response()?;
     // A version 0 response: UNSUPPORTED_VERSION (35), listing only the supported versions of ApiVersions.
-    assert_eq!(answer[..], [0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
+    assert_eq!(response[..], [0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
     // The client can retry with a supported version on the same connection.
     client.send(API_VERSIONS, 0, b"")?;
-    assert_eq!(client.answer()?[..2], [0, 0]);
+    assert_eq!(client.read_response()?[..2], [0, 0]);
     Ok(())
 }
 
 #[test]
-fn damaged_records_are_refused_and_the_connection_goes_on() -> Result<()> {
+fn corrupt_batches_are_refused_without_closing_the_connection() -> Result<()> {
     let server = start("")?;
     kcat(&server, &["-t", "t", "-P"], "x\n")?;
     let mut client = Client::open(&server)?;
-    let whole = batch((-1, 0), &["y"]);
+    let valid = batch((-1, 0), &["y"]);
     let changed = |at: usize, byte: u8| {
-        let mut changed = whole.clone();
+        let mut changed = valid.clone();
         changed[at] = byte;
         changed
     };
@@ -79,18 +79,18 @@ fn damaged_records_are_refused_and_the_connection_goes_on() -> Result<()> {
         (changed(8, 1), corrupt),
         (changed(60, 2), corrupt),
         (changed(16, 1), invalid),
-        ([&whole[..], &whole].concat(), invalid),
+        ([&valid[..], &valid].concat(), invalid),
     ] {
         assert_eq!(client.produce("t", &sent)?.0, code, "{sent:?}");
     }
-    assert_eq!(client.produce("t", &whole)?, (0, 1));
-    assert_eq!(client.produce("unknown", &whole)?.0, 3);
+    assert_eq!(client.produce("t", &valid)?, (0, 1));
+    assert_eq!(client.produce("unknown", &valid)?.0, 3);
     assert_eq!(kcat(&server, &["-t", "t", "-C", "-e", "-q"], "")?, "x\ny\n");
     Ok(())
 }
 
 #[test]
-fn a_numbered_batch_that_comes_again_is_stored_once() -> Result<()> {
+fn a_retried_idempotent_batch_is_stored_once() -> Result<()> {
     let mut server = start("")?;
     kcat(&server, &["-t", "t", "-P"], "x\n")?;
     let (first, second) = (batch((7, 0), &["a", "b"]), batch((7, 2), &["c"]));
@@ -111,7 +111,7 @@ fn a_numbered_batch_that_comes_again_is_stored_once() -> Result<()> {
 }
 
 /// Builds a gzip batch of `count` copies of `record`, with a valid header and checksum.
-pub fn packed(count: i32, record: &[u8]) -> Result<Vec<u8>> {
+pub fn gzip_batch(count: i32, record: &[u8]) -> Result<Vec<u8>> {
     let mut batch = batch((-1, 0), &[]);
     let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
     gzip.write_all(&record.repeat(count as usize))?;
@@ -127,12 +127,12 @@ pub fn packed(count: i32, record: &[u8]) -> Result<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn few_bytes_may_be_many_records() -> Result<()> {
+async fn a_small_compressed_batch_can_hold_many_records() -> Result<()> {
     let server = start("")?;
     kcat(&server, &["-t", "t", "-P"], "first\n")?;
     let mut client = Client::open(&server)?;
     let record = [14, 0, 0, 0, 1, 2, b'x', 0];
-    let many = packed(5000, &record)?;
+    let many = gzip_batch(5000, &record)?;
     assert!(many.len() < 1000, "{}", many.len());
     assert_eq!(client.produce("t", &many)?, (0, 1));
     // The batch is stored uncompressed: a stream accounts whole bytes per message, and would reclaim a batch with less than one
@@ -144,13 +144,13 @@ async fn few_bytes_may_be_many_records() -> Result<()> {
     let read = kcat(&server, &["-t", "t", "-C", "-e", "-q", "-f", "%o %s\n"], "")?;
     assert_eq!(read.lines().count(), 5001);
     assert!(read.ends_with("4999 x\n5000 x\n"));
-    assert_eq!(client.produce("t", &packed(100_000, &record)?)?.0, 0);
+    assert_eq!(client.produce("t", &gzip_batch(100_000, &record)?)?.0, 0);
     // MESSAGE_TOO_LARGE (10): first for too many records, then for a batch that is too large once stored uncompressed.
-    assert_eq!(client.produce("t", &packed(200_000, &record)?)?.0, 10);
+    assert_eq!(client.produce("t", &gzip_batch(200_000, &record)?)?.0, 10);
     let long = [&[0xc8, 1, 0, 0, 0, 1, 0xba, 1][..], &[b'x'; 93], &[0]].concat();
-    assert_eq!(client.produce("t", &packed(100_000, &long)?)?.0, 10);
+    assert_eq!(client.produce("t", &gzip_batch(100_000, &long)?)?.0, 10);
     // Unreadable records are rejected.
-    assert_eq!(client.produce("t", &packed(2, b"??")?)?, (87, -1));
+    assert_eq!(client.produce("t", &gzip_batch(2, b"??")?)?, (87, -1));
     kcat(&server, &["-t", "t", "-P"], "last\n")?;
     let from =
         json!({"ack_policy": "explicit", "deliver_policy": "by_start_sequence", "opt_start_seq": 105_001});

@@ -77,7 +77,7 @@ async fn deleted_last_messages_yield_neither_junk_nor_repeats() -> Result<()> {
         kcat(&server, &["-t", "topic", "-P"], value)?;
     }
     for topic in ["stream", "topic"] {
-        api.done(&format!("STREAM.MSG.DELETE.{topic}"), &json!({"seq": 4}))
+        api.call_ok(&format!("STREAM.MSG.DELETE.{topic}"), &json!({"seq": 4}))
             .await?;
         assert_eq!(kcat(&server, &["-t", topic, "-C", "-e", "-q"], "")?, "a\nb\nc\n");
         let mut reader = Client::Go.program("kafka-go")?;

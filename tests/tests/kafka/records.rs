@@ -9,12 +9,12 @@ use serde_json::json;
 
 const LINES: usize = 200;
 
-fn lines(what: &str) -> String {
-    (0..LINES).map(|number| format!("{what} {number}\n")).collect()
+fn lines(prefix: &str) -> String {
+    (0..LINES).map(|number| format!("{prefix} {number}\n")).collect()
 }
 
 #[test]
-fn what_is_sent_in_any_compression_comes_back() -> Result<()> {
+fn records_round_trip_with_every_compression() -> Result<()> {
     let server = start("")?;
     for compression in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let (topic, sent) = (format!("t.{compression}"), lines(compression));
@@ -31,7 +31,7 @@ fn what_is_sent_in_any_compression_comes_back() -> Result<()> {
 }
 
 #[test]
-fn what_was_acknowledged_outlives_a_crash() -> Result<()> {
+fn acknowledged_records_survive_a_crash() -> Result<()> {
     let mut server = start("")?;
     for signal in [Signal::KILL, Signal::TERM] {
         kcat(&server, &["-t", "t", "-P"], &lines("a"))?;
@@ -43,7 +43,7 @@ fn what_was_acknowledged_outlives_a_crash() -> Result<()> {
 }
 
 #[test]
-fn what_several_readers_take_of_the_disk_comes_whole_and_in_order() -> Result<()> {
+fn parallel_disk_reads_return_all_records_in_order() -> Result<()> {
     let server = start("streams: { tail: 1MiB, log_cache: 1MiB }")?;
     let mut sent = String::new();
     // Vary the log entry sizes widely, and interleave entries of another topic.
@@ -55,16 +55,16 @@ fn what_several_readers_take_of_the_disk_comes_whole_and_in_order() -> Result<()
         kcat(&server, &["-t", "other", "-P"], &lines("other"))?;
         sent += &some;
     }
-    for most in ["20000", "1048576", "8000000"] {
-        let most = format!("max.partition.fetch.bytes={most}");
-        let all = kcat(&server, &["-t", "t", "-C", "-e", "-q", "-X", &most], "")?;
-        assert!(all == sent, "{most}: {} bytes of {}", all.len(), sent.len());
+    for max_bytes in ["20000", "1048576", "8000000"] {
+        let max_bytes = format!("max.partition.fetch.bytes={max_bytes}");
+        let all = kcat(&server, &["-t", "t", "-C", "-e", "-q", "-X", &max_bytes], "")?;
+        assert!(all == sent, "{max_bytes}: {} bytes of {}", all.len(), sent.len());
     }
     Ok(())
 }
 
 #[test]
-fn what_a_consumer_asks_for_next_is_read_before_it_does() -> Result<()> {
+fn a_fetch_reads_ahead_for_the_next_one() -> Result<()> {
     let mut server = start("")?;
     let batch: String = (0..100).map(|number| format!("{number:01000}\n")).collect();
     for _ in 0..30 {
@@ -88,7 +88,7 @@ fn what_a_consumer_asks_for_next_is_read_before_it_does() -> Result<()> {
 }
 
 #[tokio::test]
-async fn clients_of_nats_read_a_topic_one_record_at_a_time() -> Result<()> {
+async fn nats_clients_read_a_topic_one_record_at_a_time() -> Result<()> {
     let server = start("")?;
     for compression in ["none", "zstd"] {
         let send = ["-t", "a.b", "-P", "-z", compression, "-K", ":", "-H", "kind=x"];
@@ -109,23 +109,27 @@ async fn clients_of_nats_read_a_topic_one_record_at_a_time() -> Result<()> {
     api.send("a=b", "live").await?;
     assert_eq!(api.state("a=b").await?["messages"], 6);
     // A message deleted through JetStream is not returned to Kafka consumers.
-    let gone = json!({"seq": 2});
-    api.done("STREAM.MSG.DELETE.a=b", &gone).await?;
+    let delete_request = json!({"seq": 2});
+    api.call_ok("STREAM.MSG.DELETE.a=b", &delete_request).await?;
     let left = kcat(&server, &["-t", "a.b", "-C", "-e", "-q", "-f", "%o %k %s\n"], "")?;
     assert_eq!(left, "0 k1 one\n2 k3 three\n3 k1 one\n4 k2 two\n5 k3 three\n");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_stream_of_nats_is_a_topic() -> Result<()> {
+async fn a_jetstream_stream_is_accessible_as_a_topic() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;
     api.stream("ORDERS", json!({"subjects": ["orders.>"]})).await?;
     for (subject, text) in [("orders.new", "a book"), ("orders.old", "a pen")] {
         api.stored(subject, text).await?;
     }
-    let read = |more: &[&str]| {
-        let arguments = [&["-t", "ORDERS", "-C", "-e", "-q", "-f", "%o %k %s\n"][..], more].concat();
+    let read = |extra_args: &[&str]| {
+        let arguments = [
+            &["-t", "ORDERS", "-C", "-e", "-q", "-f", "%o %k %s\n"][..],
+            extra_args,
+        ]
+        .concat();
         kcat(&server, &arguments, "")
     };
     assert_eq!(read(&[])?, "0 orders.new a book\n1 orders.old a pen\n");

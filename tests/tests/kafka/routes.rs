@@ -5,7 +5,7 @@ use mainstem_tests::clients::Client::Python;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::{kcat, on_one_and_three, start, start_cluster};
 use mainstem_tests::protocols::{Amqp, Client, Kafka, Message, Property, Protocol, retry};
-use mainstem_tests::server::{PATIENCE, Server, Signal};
+use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -32,7 +32,7 @@ fn stock_clients_cross_protocols_with_one_setting() -> Result<()> {
 }
 
 #[test]
-fn aborted_records_positions_and_chains() -> Result<()> {
+fn routes_handle_aborted_records_positions_and_chains() -> Result<()> {
     check(&["aborted", "position", "chains"])
 }
 
@@ -74,7 +74,7 @@ fn crashes_neither_lose_nor_duplicate() -> Result<()> {
             }
         }
         for protocol in readers {
-            let mut reader = retry(PATIENCE, || {
+            let mut reader = retry(WAIT_TIMEOUT, || {
                 endpoint(&nodes[0], "guest").resume(protocol, "reader", "out.>")
             })?;
             let mut seen = Vec::new();
@@ -143,9 +143,9 @@ fn a_full_destination_stalls_and_skips_are_counted() -> Result<()> {
     await_metric(&server, "stalled_forwarders 1")?;
     await_metric(&server, r#"skipped_records_total{reason="no_key"} 1"#)?;
     server.await_log("no_key")?;
-    runtime.block_on(api.done("STREAM.PURGE.t", &json!({"keep": 1})))?;
+    runtime.block_on(api.call_ok("STREAM.PURGE.t", &json!({"keep": 1})))?;
     await_metric(&server, r#"skipped_records_total{reason="retention"} 2"#)?;
-    runtime.block_on(api.done("STREAM.PURGE.OUT", &Value::Null))?;
+    runtime.block_on(api.call_ok("STREAM.PURGE.OUT", &Value::Null))?;
     await_metric(&server, "forwarded_records_total 2")?;
     assert_eq!(kcat(&server, &["-t", "OUT", "-C", "-e", "-q"], "")?, "d\n");
     await_metric(&server, "stalled_forwarders 0")
@@ -213,9 +213,11 @@ fn a_record_that_returns_as_a_dead_letter_is_not_forwarded_again() -> Result<()>
 fn set_metadata(server: &Server, stream: &str, key: &str, value: &str) -> Result<Value> {
     Runtime::new()?.block_on(async {
         let mut api = Api::open(server).await?;
-        let mut info = api.done(&format!("STREAM.INFO.{stream}"), &Value::Null).await?;
+        let mut info = api
+            .call_ok(&format!("STREAM.INFO.{stream}"), &Value::Null)
+            .await?;
         info["config"]["metadata"][key] = value.into();
-        api.done(&format!("STREAM.UPDATE.{stream}"), &info["config"])
+        api.call_ok(&format!("STREAM.UPDATE.{stream}"), &info["config"])
             .await
     })
 }

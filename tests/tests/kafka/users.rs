@@ -20,7 +20,12 @@ auth:
         subscribe: {allow: [orders.new]}
 ";
 
-fn of<'a>(user: &'a str, password: &'a str, mechanism: &'a str, more: &[&'a str]) -> Vec<String> {
+fn sasl_args<'a>(
+    user: &'a str,
+    password: &'a str,
+    mechanism: &'a str,
+    extra_args: &[&'a str],
+) -> Vec<String> {
     let mut arguments = vec!["-X".to_owned(), "security.protocol=SASL_PLAINTEXT".to_owned()];
     for (name, value) in [
         ("mechanism", mechanism),
@@ -29,7 +34,7 @@ fn of<'a>(user: &'a str, password: &'a str, mechanism: &'a str, more: &[&'a str]
     ] {
         arguments.extend(["-X".to_owned(), format!("sasl.{name}={value}")]);
     }
-    arguments.extend(more.iter().map(|argument| (*argument).to_owned()));
+    arguments.extend(extra_args.iter().map(|argument| (*argument).to_owned()));
     arguments
 }
 
@@ -42,11 +47,11 @@ fn run(server: &Server, arguments: &[String], input: &str) -> Result<String> {
 fn users_log_in_by_each_mechanism() -> Result<()> {
     let server = start(USERS)?;
     for mechanism in ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] {
-        let send = of("root", "secret", mechanism, &["-t", mechanism, "-P"]);
+        let send = sasl_args("root", "secret", mechanism, &["-t", mechanism, "-P"]);
         run(&server, &send, "x\n")?;
-        let read = of("root", "secret", mechanism, &["-t", mechanism, "-C", "-e", "-q"]);
+        let read = sasl_args("root", "secret", mechanism, &["-t", mechanism, "-C", "-e", "-q"]);
         assert_eq!(run(&server, &read, "")?, "x\n");
-        let list = of("root", "wrong", mechanism, &["-L", "-m", "3"]);
+        let list = sasl_args("root", "wrong", mechanism, &["-L", "-m", "3"]);
         assert!(run(&server, &list, "").is_err());
     }
     // Unauthenticated clients get no metadata.
@@ -55,9 +60,11 @@ fn users_log_in_by_each_mechanism() -> Result<()> {
 }
 
 #[test]
-fn permissions_are_those_of_subjects() -> Result<()> {
+fn topic_permissions_follow_subject_permissions() -> Result<()> {
     let server = start(USERS)?;
-    let alice = |more: &[&str], input: &str| run(&server, &of("alice", "s3cret", "PLAIN", more), input);
+    let alice = |extra_args: &[&str], input: &str| {
+        run(&server, &sasl_args("alice", "s3cret", "PLAIN", extra_args), input)
+    };
     alice(&["-t", "orders.new", "-P"], "x\n")?;
     assert_eq!(alice(&["-t", "orders.new", "-C", "-e", "-q"], "")?, "x\n");
     alice(&["-t", "orders.old", "-P"], "x\n")?;
@@ -65,7 +72,7 @@ fn permissions_are_those_of_subjects() -> Result<()> {
     assert!(alice(&["-t", "payments", "-P"], "x\n").is_err());
     run(
         &server,
-        &of("root", "secret", "PLAIN", &["-t", "payments", "-P"]),
+        &sasl_args("root", "secret", "PLAIN", &["-t", "payments", "-P"]),
         "y\n",
     )?;
     assert!(alice(&["-t", "payments", "-C", "-e"], "").is_err());
@@ -85,26 +92,30 @@ pub fn login(server: &Server, mechanism: &str, message: &str) -> Result<Option<C
         1,
         &[&[0, mechanism.len() as u8], mechanism.as_bytes()].concat(),
     )?;
-    client.answer()?;
+    client.read_response()?;
     client.send(
         36,
         0,
         &[&[0, 0, 0, message.len() as u8], message.as_bytes()].concat(),
     )?;
-    Ok(client.answer()?.starts_with(&[0, 0]).then_some(client))
+    Ok(client.read_response()?.starts_with(&[0, 0]).then_some(client))
 }
 
 #[test]
-fn a_token_is_taken_from_its_bearer() -> Result<()> {
+fn oauthbearer_accepts_the_configured_token() -> Result<()> {
     let server = start("auth: { token: s3cret }")?;
-    for (shown, is_right) in [
+    for (credential, is_valid) in [
         ("Bearer s3cret", true),
         ("Bearer other", false),
         ("Bearer ", false),
         ("s3cret", false),
     ] {
-        let client = login(&server, "OAUTHBEARER", &format!("n,,\x01auth={shown}\x01\x01"))?;
-        assert_eq!(client.is_some(), is_right, "{shown}");
+        let client = login(
+            &server,
+            "OAUTHBEARER",
+            &format!("n,,\x01auth={credential}\x01\x01"),
+        )?;
+        assert_eq!(client.is_some(), is_valid, "{credential}");
     }
     Ok(())
 }
@@ -116,39 +127,43 @@ fn a_user_sees_its_permissions_as_acls() -> Result<()> {
     for topic in topics {
         run(
             &server,
-            &of("root", "secret", "PLAIN", &["-t", topic, "-P"]),
+            &sasl_args("root", "secret", "PLAIN", &["-t", topic, "-P"]),
             "x\n",
         )?;
     }
     let mut client = login(&server, "PLAIN", "\0alice\0s3cret")?.unwrap();
     // DescribeAcls filtered only by operation: READ (3), WRITE (4) and DELETE (6).
-    for (operation, wanted) in [
+    for (operation, expected) in [
         (3, [true, false, false]),
         (4, [true, true, false]),
         (6, [false; 3]),
     ] {
         client.send(29, 1, &[1, 255, 255, 1, 255, 255, 255, 255, operation, 1])?;
-        let told = String::from_utf8_lossy(&client.answer()?).into_owned();
-        assert_eq!(topics.map(|topic| told.contains(topic)), wanted, "{operation}");
+        let response = String::from_utf8_lossy(&client.read_response()?).into_owned();
+        assert_eq!(
+            topics.map(|topic| response.contains(topic)),
+            expected,
+            "{operation}"
+        );
     }
     Ok(())
 }
 
 #[test]
-fn a_reload_cuts_who_is_gone_and_lets_in_who_is_new() -> Result<()> {
+fn a_reload_disconnects_removed_users_and_admits_new_ones() -> Result<()> {
     let server = start(USERS)?;
     let login = |name| login(&server, "PLAIN", name);
     let mut root = login("\0root\0secret")?.unwrap();
     let mut alice = login("\0alice\0s3cret")?.unwrap();
     let renamed = USERS.replace("alice", "carol");
-    std::fs::write(server.folder().join("mainstem.yaml"), renamed)?;
+    std::fs::write(server.dir().join("mainstem.yaml"), renamed)?;
     server.signal(Signal::HUP)?;
-    alice.end()?;
+    alice.expect_close()?;
     assert!(login("\0alice\0s3cret")?.is_none());
     assert!(login("\0carol\0s3cret")?.is_some());
     // ApiVersions.
     root.send(18, 0, &[])?;
-    assert!(root.answer()?.starts_with(&[0, 0]));
+    assert!(root.read_response()?.starts_with(&[0, 0]));
     Ok(())
 }
 
@@ -158,7 +173,7 @@ fn a_waiting_fetch_follows_each_reload() -> Result<()> {
     let produce = |text| {
         run(
             &server,
-            &of("root", "secret", "PLAIN", &["-t", "orders.new", "-P"]),
+            &sasl_args("root", "secret", "PLAIN", &["-t", "orders.new", "-P"]),
             text,
         )
     };
@@ -167,12 +182,12 @@ fn a_waiting_fetch_follows_each_reload() -> Result<()> {
     alice.send(1, 4, &fetch_request("orders.new", 1, 1))?;
     reload(&server, USERS)?;
     produce("second\n")?;
-    assert!(alice.answer()?.ends_with(b"second\0"));
+    assert!(alice.read_response()?.ends_with(b"second\0"));
 
     alice.send(1, 4, &fetch_request("orders.new", 2, 1))?;
     reload(&server, &USERS.replace("[orders.new]", "[other]"))?;
     // TOPIC_AUTHORIZATION_FAILED.
-    assert_eq!(alice.answer()?[28..30], [0, 29]);
+    assert_eq!(alice.read_response()?[28..30], [0, 29]);
 
     // A DeleteTopics queued behind the fetch of a removed user never runs.
     reload(&server, USERS)?;
@@ -180,23 +195,24 @@ fn a_waiting_fetch_follows_each_reload() -> Result<()> {
     root.send(1, 4, &fetch_request("orders.new", 2, 1))?;
     root.send(20, 1, &[list(1, &string("orders.new")), ints(&[30_000])].concat())?;
     reload(&server, &USERS.replace("root", "carol"))?;
-    root.end()?;
+    root.expect_close()?;
     alice.send(1, 4, &fetch_request("orders.new", 1, 1))?;
-    assert!(alice.answer()?.ends_with(b"second\0"));
+    assert!(alice.read_response()?.ends_with(b"second\0"));
     Ok(())
 }
 
 #[tokio::test]
 async fn a_stream_read_as_a_topic_hides_denied_subjects() -> Result<()> {
     let server = start(&USERS.replace("allow: [orders.new]", "deny: [s.secret]"))?;
-    let alice = |more: &[&str], input| run(&server, &of("alice", "s3cret", "PLAIN", more), input);
+    let alice =
+        |extra_args: &[&str], input| run(&server, &sasl_args("alice", "s3cret", "PLAIN", extra_args), input);
     let mut api = Api::login(&server, r#""user":"root","pass":"secret""#).await?;
     api.stream("S", json!({"subjects": ["s.*"]})).await?;
     for subject in ["s.secret", "s.open", "s.secret"] {
         api.stored(subject, subject).await?;
     }
     assert!(alice(&["-t", "S", "-C", "-e"], "").is_err());
-    api.done("STREAM.UPDATE.S", &json!({"name": "S", "subjects": ["s.open"]}))
+    api.call_ok("STREAM.UPDATE.S", &json!({"name": "S", "subjects": ["s.open"]}))
         .await?;
     assert_eq!(alice(&["-t", "S", "-C", "-e", "-q"], "")?, "s.open\n");
     assert!(alice(&["-t", "S", "-P"], "x\n").is_err());

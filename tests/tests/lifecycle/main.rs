@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 /// Returns the next INFO that satisfies `predicate`, skipping other frames. Fails on `-ERR`.
-async fn info_with(wire: &mut Wire<TcpStream>, holds: impl Fn(&Value) -> bool) -> Result<Value> {
+async fn await_info(wire: &mut Wire<TcpStream>, predicate: impl Fn(&Value) -> bool) -> Result<Value> {
     loop {
         match wire.frame().await? {
-            Frame::Info(info) if holds(&info) => return Ok(info),
+            Frame::Info(info) if predicate(&info) => return Ok(info),
             Frame::Error(text) => bail!("-ERR {text}"),
             _ => {}
         }
@@ -38,12 +38,12 @@ async fn two_clients(server: &Server) -> Result<(Wire<TcpStream>, Wire<TcpStream
     Ok((one, other))
 }
 
-async fn lame_duck(server: Server) -> Result<()> {
+async fn check_lame_duck(server: Server) -> Result<()> {
     let (mut one, mut other) = two_clients(&server).await?;
     let address = server.nats_address()?;
     server.signal(Signal::USR2)?;
     for wire in [&mut one, &mut other] {
-        info_with(wire, |info| info["ldm"] == true).await?;
+        await_info(wire, |info| info["ldm"] == true).await?;
     }
     ensure!(
         TcpStream::connect(address).await.is_err(),
@@ -52,23 +52,23 @@ async fn lame_duck(server: Server) -> Result<()> {
     // Existing connections keep working until the server closes them.
     other.publish("a", "still here").await?;
     assert_eq!(one.message().await?.payload, b"still here");
-    assert_eq!(one.end().await?, [""; 0]);
-    assert_eq!(other.end().await?, [""; 0]);
+    assert_eq!(one.await_close().await?, [""; 0]);
+    assert_eq!(other.await_close().await?, [""; 0]);
     exits_with_success(server)
 }
 
 #[tokio::test]
-async fn a_lame_duck_tells_closes_and_ends() -> Result<()> {
+async fn lame_duck_mode_notifies_clients_closes_them_and_exits() -> Result<()> {
     // 30 s is the minimum duration in a nats-server configuration. Closing the two clients takes one second each.
-    lame_duck(start(
+    check_lame_duck(start(
         "lame_duck_duration: \"30s\"\nlame_duck_grace_period: \"3s\"",
     )?)
     .await
 }
 
 #[tokio::test]
-async fn a_lame_duck_of_serve_does_the_same() -> Result<()> {
-    lame_duck(serve(
+async fn serve_supports_lame_duck_mode() -> Result<()> {
+    check_lame_duck(serve(
         "nats:\n  lame_duck_duration: 3100ms\n  lame_duck_grace: 3s\n",
     )?)
     .await
@@ -79,31 +79,31 @@ async fn a_lame_duck_of_serve_does_the_same() -> Result<()> {
 async fn sigterm_does_not_end_a_lame_duck_and_sigint_does() -> Result<()> {
     for server in [
         start("lame_duck_duration: \"1h\"\nlame_duck_grace_period: \"59m\"")?,
-        serve(LONG)?,
+        serve(LONG_LAME_DUCK_CONFIG)?,
     ] {
         let (mut one, mut other) = two_clients(&server).await?;
         server.signal(Signal::USR2)?;
-        info_with(&mut one, |info| info["ldm"] == true).await?;
-        info_with(&mut other, |info| info["ldm"] == true).await?;
+        await_info(&mut one, |info| info["ldm"] == true).await?;
+        await_info(&mut other, |info| info["ldm"] == true).await?;
         server.signal(Signal::TERM)?;
         server.await_log("Trapped \"terminated\" signal")?;
         other.publish("a", "still here").await?;
         assert_eq!(one.message().await?.payload, b"still here");
         server.signal(Signal::INT)?;
-        assert_eq!(one.end().await?, [""; 0]);
+        assert_eq!(one.await_close().await?, [""; 0]);
         exits_with_success(server)?;
     }
     Ok(())
 }
 
-const LONG: &str = "nats:\n  lame_duck_duration: 1h\n  lame_duck_grace: 59m\n";
+const LONG_LAME_DUCK_CONFIG: &str = "nats:\n  lame_duck_duration: 1h\n  lame_duck_grace: 59m\n";
 
 #[tokio::test]
 async fn sigterm_stops_nats_server_at_once() -> Result<()> {
     let server = start("")?;
     let (mut one, _other) = two_clients(&server).await?;
     server.signal(Signal::TERM)?;
-    assert_eq!(one.end().await?, [""; 0]);
+    assert_eq!(one.await_close().await?, [""; 0]);
     exits_with_success(server)
 }
 
@@ -114,7 +114,7 @@ async fn sigterm_drains_serve_until_the_last_client_has_gone() -> Result<()> {
     let address = server.nats_address()?;
     server.signal(Signal::TERM)?;
     for wire in [&mut one, &mut other] {
-        info_with(wire, |info| info["ldm"] == true).await?;
+        await_info(wire, |info| info["ldm"] == true).await?;
     }
     ensure!(
         TcpStream::connect(address).await.is_err(),
@@ -131,25 +131,25 @@ async fn a_second_sigterm_stops_serve_at_once() -> Result<()> {
     let server = serve("drain_timeout: 1h\n")?;
     let (mut one, mut other) = two_clients(&server).await?;
     server.signal(Signal::TERM)?;
-    info_with(&mut one, |info| info["ldm"] == true).await?;
+    await_info(&mut one, |info| info["ldm"] == true).await?;
     server.signal(Signal::TERM)?;
-    assert_eq!(one.end().await?, [""; 0]);
-    assert_eq!(other.end().await?, [""; 0]);
+    assert_eq!(one.await_close().await?, [""; 0]);
+    assert_eq!(other.await_close().await?, [""; 0]);
     exits_with_success(server)
 }
 
 #[tokio::test]
-async fn the_drain_timeout_ends_the_patience_with_clients() -> Result<()> {
+async fn the_drain_timeout_closes_remaining_clients() -> Result<()> {
     let server = serve("drain_timeout: 100ms\n")?;
     let (mut one, _other) = two_clients(&server).await?;
     server.signal(Signal::TERM)?;
-    assert_eq!(one.end().await?, [""; 0]);
+    assert_eq!(one.await_close().await?, [""; 0]);
     exits_with_success(server)
 }
 
 /// Without `store_dir`, both servers default to the same directory, so the second must pick another.
 #[tokio::test]
-async fn servers_whose_folder_nobody_named_do_not_share_one() -> Result<()> {
+async fn servers_do_not_share_the_default_store_directory() -> Result<()> {
     let temporary = tempfile::tempdir()?;
     let launch = || -> Result<Server> {
         let launch = Launch::nats_server(&binaries::broker()?, "")?.arg("-js");
@@ -168,7 +168,7 @@ async fn servers_whose_folder_nobody_named_do_not_share_one() -> Result<()> {
 }
 
 /// Starts a broker with a stream `s` holding `MESSAGES` messages.
-async fn with_messages() -> Result<Server> {
+async fn start_with_messages() -> Result<Server> {
     let server = Launch::jetstream(&binaries::broker()?, "")?.start()?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({})).await?;
@@ -180,7 +180,7 @@ async fn with_messages() -> Result<Server> {
 
 const MESSAGES: u64 = 20;
 
-async fn has_all_messages(server: &Server) -> Result<()> {
+async fn check_all_messages(server: &Server) -> Result<()> {
     let state = Api::open(server).await?.state("s").await?;
     ensure!(state["messages"] == MESSAGES, "{state}");
     Ok(())
@@ -189,14 +189,14 @@ async fn has_all_messages(server: &Server) -> Result<()> {
 /// Replaces the watermark file with a FIFO that has no writer, so that opening the store blocks forever.
 #[tokio::test]
 async fn sigterm_ends_a_start_that_waits_for_the_store() -> Result<()> {
-    let mut server = with_messages().await?;
+    let mut server = start_with_messages().await?;
     server.signal(Signal::TERM)?;
     server.await_exit()?;
-    let watermark = server.folder().join("store/jetstream/watermark");
-    let aside = server.folder().join("watermark");
-    std::fs::rename(&watermark, &aside)?;
-    let made = std::process::Command::new("mkfifo").arg(&watermark).status()?;
-    ensure!(made.success(), "mkfifo: {made}");
+    let watermark = server.dir().join("store/jetstream/watermark");
+    let saved = server.dir().join("watermark");
+    std::fs::rename(&watermark, &saved)?;
+    let mkfifo_status = std::process::Command::new("mkfifo").arg(&watermark).status()?;
+    ensure!(mkfifo_status.success(), "mkfifo: {mkfifo_status}");
     server.start_again()?;
     server.await_log("Store Directory")?;
     server.signal(Signal::TERM)?;
@@ -207,15 +207,15 @@ async fn sigterm_ends_a_start_that_waits_for_the_store() -> Result<()> {
         "{}",
         server.log()
     );
-    std::fs::rename(&aside, &watermark)?;
+    std::fs::rename(&saved, &watermark)?;
     server.start_again()?;
     server.await_ready()?;
-    has_all_messages(&server).await
+    check_all_messages(&server).await
 }
 
 #[tokio::test]
-async fn sigterm_at_any_moment_of_a_start_leaves_the_store_whole() -> Result<()> {
-    let mut server = with_messages().await?;
+async fn sigterm_at_any_point_of_startup_leaves_the_store_intact() -> Result<()> {
+    let mut server = start_with_messages().await?;
     let mut last = Signal::KILL;
     for step in [
         "Starting JetStream",
@@ -235,7 +235,7 @@ async fn sigterm_at_any_moment_of_a_start_leaves_the_store_whole() -> Result<()>
         ensure!(status.success(), "{step}: {status}:\n{}", server.log());
         server.start_again()?;
         server.await_ready()?;
-        has_all_messages(&server).await.context(step)?;
+        check_all_messages(&server).await.context(step)?;
         last = match last {
             Signal::KILL => Signal::TERM,
             _ => Signal::KILL,

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::{Client, Response};
 use mainstem_tests::protocols::retry;
-use mainstem_tests::server::{PATIENCE, Server, Signal};
+use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::{binaries, kafka, stomp};
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ auth:
 const SESSION: &str = "/api/v1/session";
 
 fn browser(server: &Server) -> Result<Client> {
-    Ok(Client::of(server, "console")?.with("x-mainstem-console", "1"))
+    Ok(Client::for_api(server, "console")?.with("x-mainstem-console", "1"))
 }
 
 fn log_in(client: &Client, user: &str) -> Result<Response> {
@@ -43,7 +43,7 @@ fn cookie(client: &Client, user: &str) -> Result<String> {
 }
 
 fn await_status(client: &Client, expected: u16) -> Result<()> {
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         let status = client.get(SESSION)?.status;
         ensure!(status == expected, "HTTP {status} instead of {expected}");
         Ok(())
@@ -70,9 +70,9 @@ fn audit(client: &Client, search: &str) -> Result<Vec<String>> {
 }
 
 #[test]
-fn roles_permissions_and_accounts_decide_and_every_attempt_is_audited() -> Result<()> {
+fn roles_permissions_and_accounts_are_enforced_and_audited() -> Result<()> {
     let mut server = kafka::start(USERS)?;
-    let console = Client::of(&server, "console")?;
+    let console = Client::for_api(&server, "console")?;
     for (user, method, path, expected) in [
         ("nobody", "POST", "queues", 401),
         ("device", "GET", "queues", 401),
@@ -147,7 +147,7 @@ fn sessions_and_the_audit_log_span_nodes_and_need_no_quorum() -> Result<()> {
     for node in &nodes {
         await_status(&browser(node)?.with("cookie", &ended), 401)?;
     }
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         let lines = audit(&last.with("cookie", &kept), "")?;
         ensure!(
             lines == ["admin login ok", "viewer login ok", "viewer logout ok"],
@@ -186,7 +186,7 @@ fn a_reload_revokes_sessions_and_roles() -> Result<()> {
         .replace(", admin_role: operator", "")
         .replace("administrator}", "viewer}")
         .replace("name: tenant", "name: successor");
-    std::fs::write(server.folder().join("mainstem.yaml"), changed)?;
+    std::fs::write(server.dir().join("mainstem.yaml"), changed)?;
     server.signal(Signal::HUP)?;
     server.await_log("Reloaded")?;
     for (client, status) in [(viewer?, 401), (operator?, 403), (tenant?, 401)] {
@@ -206,7 +206,7 @@ fn the_token_and_users_from_a_file_log_in_and_sessions_expire() -> Result<()> {
     );
     await_status(&console.with("cookie", &cookie(&console, "")?), 401)?;
 
-    let file = server.folder().join("users");
+    let file = server.dir().join("users");
     std::fs::write(&file, "ann tulip role=support")?;
     let server = kafka::start(
         &json!({"auth": {"users_file": file, "roles": [{"name": "support", "admin_role": "operator"}]}})
@@ -224,9 +224,9 @@ fn the_token_and_users_from_a_file_log_in_and_sessions_expire() -> Result<()> {
 }
 
 #[test]
-fn a_proxy_is_served_and_foreign_pages_are_not() -> Result<()> {
+fn proxied_requests_are_served_and_cross_origin_ones_refused() -> Result<()> {
     let server = kafka::start(&format!("{USERS}console: {{base_path: /mq}}"))?;
-    let plain = Client::of(&server, "console")?.with("host", "ops.example.com");
+    let plain = Client::for_api(&server, "console")?.with("host", "ops.example.com");
     let page = plain
         .with("origin", "https://ops.example.com")
         .with("x-mainstem-console", "1");
@@ -295,7 +295,11 @@ fn without_users_only_loopback_names_are_served() -> Result<()> {
             ("0.0.0.0", false),
         ] {
             assert_eq!(
-                Client::of(&server, api)?.with("host", host).get(path)?.status == 200,
+                Client::for_api(&server, api)?
+                    .with("host", host)
+                    .get(path)?
+                    .status
+                    == 200,
                 is_served,
                 "{path} on {host}"
             );

@@ -11,11 +11,11 @@ use crate::support::{Api, cli};
 #[test]
 fn requests_without_a_role_are_only_logged() -> Result<()> {
     let server = kafka::start(USERS)?;
-    let console = Client::of(&server, "console")?.with("x-mainstem-console", "1");
+    let console = Client::for_api(&server, "console")?.with("x-mainstem-console", "1");
     let login = json!({"user": "app", "password": "tulip"});
     assert_eq!(console.json("POST", "/api/v1/login", &login)?.status, 403);
     for (api, status) in [("console", 403), ("management", 401)] {
-        let client = Client::of(&server, api)?.login("app", "tulip");
+        let client = Client::for_api(&server, api)?.login("app", "tulip");
         let path = format!("/api/v1/via-{api}");
         assert_eq!(client.send("POST", &path, b"")?.status, status);
         server.await_log(&path)?;
@@ -35,11 +35,11 @@ fn commands_without_a_role_do_not_rotate_the_entries_of_others() -> Result<()> {
         )?;
         assert!(output.status.success(), "{output:?}");
     }
-    let page = Api(Client::of(&server, "console")?.login("admin", "tulip")).get("audit?limit=1")?;
+    let page = Api(Client::for_api(&server, "console")?.login("admin", "tulip")).get("audit?limit=1")?;
     assert_eq!(page["items"][0]["user"], "app");
     assert!(page["next"].is_string(), "{page}");
     for (file, user) in [("audit.jsonl", "admin"), ("clients.jsonl", "app")] {
-        let lines = std::fs::read_to_string(server.folder().join("mainstem-data/audit").join(file))?;
+        let lines = std::fs::read_to_string(server.dir().join("mainstem-data/audit").join(file))?;
         assert_eq!(serde_json::from_str::<Value>(&lines)?["user"], user);
     }
     Ok(())
@@ -48,10 +48,10 @@ fn commands_without_a_role_do_not_rotate_the_entries_of_others() -> Result<()> {
 #[test]
 fn only_the_client_learns_why_its_message_is_invalid() -> Result<()> {
     let server = kafka::start("")?;
-    let api = Api::of(&server)?;
+    let api = Api::new(&server)?;
     api.create("topics", &json!({"name": "visits"}))?;
     let schema = json!({"type": "enum", "name": "Finding", "symbols": ["NONE"]}).to_string();
-    let registered = Client::of(&server, "registry")?
+    let registered = Client::for_api(&server, "registry")?
         .json(
             "POST",
             "/subjects/visits-value/versions",
@@ -75,7 +75,7 @@ fn only_the_client_learns_why_its_message_is_invalid() -> Result<()> {
             json!({"routing_key": "q", "payload": "", "payload_encoding": "string", "properties": {"expiration": "measles?"}}),
         ),
     ] {
-        let response = Client::of(&server, port)?.json("POST", path, &body)?;
+        let response = Client::for_api(&server, port)?.json("POST", path, &body)?;
         assert!(
             response.status >= 400 && response.text().contains("measles"),
             "{}",
@@ -83,7 +83,7 @@ fn only_the_client_learns_why_its_message_is_invalid() -> Result<()> {
         );
     }
     let failed = json!({"outcome": "failed"});
-    let page = api.shows("audit?q=failed", &json!({"items": [failed, failed, failed]}))?;
+    let page = api.await_matching("audit?q=failed", &json!({"items": [failed, failed, failed]}))?;
     assert!(!page.to_string().contains("measles"), "{page}");
     server.await_log("exchange.publish")?;
     // The AMQP frontend logs the invalid property when it closes the channel, so ignore that line.

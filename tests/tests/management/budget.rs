@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use flate2::write::GzEncoder;
 use mainstem_tests::http::Client;
 use mainstem_tests::protocols::retry;
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use mainstem_tests::{kafka, watch};
 use serde_json::json;
 
@@ -38,7 +38,7 @@ fn a_large_body_is_read_only_if_the_role_allows_the_request() -> Result<()> {
         ("console", "operator", "POST", "/api/v1/messages", 100),
         ("console", "admin", "POST", "/api/v1/queues", 100),
     ] {
-        let client = Client::of(&server, port)?
+        let client = Client::for_api(&server, port)?
             .login(user, user)
             .with("content-length", "8000000")
             .with("expect", "100-continue");
@@ -54,7 +54,7 @@ fn a_large_body_is_read_only_if_the_role_allows_the_request() -> Result<()> {
 #[test]
 fn json_that_parses_to_more_than_the_budget_is_refused() -> Result<()> {
     let server = kafka::start(CONFIG)?;
-    let client = |port| Client::of(&server, port).map(|client| client.login("admin", "admin"));
+    let client = |port| Client::for_api(&server, port).map(|client| client.login("admin", "admin"));
     let objects = vec![json!({"a": 0}); 10_000];
     let queue = json!({"name": "q", "arguments": {"a": objects}});
     for (port, method, path) in [
@@ -105,7 +105,7 @@ fn a_page_holds_only_its_own_records_and_counts_against_the_budget() -> Result<(
     const RECORD_BYTES: usize = 3 << 20;
     const PAGE: &str = "messages?kind=topic&name=t&max_bytes=16";
     let server = kafka::start("limits: {request_budget: 8MiB}")?;
-    let api = Api::of(&server)?;
+    let api = Api::new(&server)?;
     api.create("topics", &json!({"name": "t", "partitions": PARTITIONS}))?;
     let batch = compressed_batch(RECORD_BYTES)?;
     let mut producer = kafka::Client::open(&server)?;
@@ -126,7 +126,10 @@ fn a_page_holds_only_its_own_records_and_counts_against_the_budget() -> Result<(
             ]
             .concat(),
         )?;
-        ensure!(producer.answer()?[15..17] == [0, 0], "the batch was refused");
+        ensure!(
+            producer.read_response()?[15..17] == [0, 0],
+            "the batch was refused"
+        );
     }
     let before = watch::memory(&server)?.peak;
     let page = api.get(PAGE)?;
@@ -143,7 +146,7 @@ fn a_page_holds_only_its_own_records_and_counts_against_the_budget() -> Result<(
         .collect::<Result<Vec<_>>>()?;
     let one = format!("/api/v1/{PAGE}&partition=0");
     let await_status = |status| {
-        retry(PATIENCE, || {
+        retry(WAIT_TIMEOUT, || {
             let response = api.0.get(&one)?;
             ensure!(response.status == status, "{}", response.status);
             Ok(())

@@ -3,15 +3,15 @@
 use anyhow::{Result, ensure};
 use mainstem_tests::kafka;
 use mainstem_tests::protocols::{Client, Kafka, Message, Mqtt, Nats, Protocol, retry};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 
-use crate::support::{Api, endpoint, first};
+use crate::support::{Api, endpoint, first_item_field};
 
 #[test]
-fn each_protocol_counts_its_own_messages_beyond_a_disconnect() -> Result<()> {
+fn per_protocol_message_counts_survive_a_disconnect() -> Result<()> {
     let server = kafka::start("")?;
-    let (api, endpoint) = (Api::of(&server)?, endpoint(&server, "app")?);
+    let (api, endpoint) = (Api::new(&server)?, endpoint(&server, "app")?);
     api.create("topics", &json!({"name": "kafka-out"}))?;
     let mut expected = json!({});
     for protocol in Protocol::ALL {
@@ -24,7 +24,7 @@ fn each_protocol_counts_its_own_messages_beyond_a_disconnect() -> Result<()> {
             client.publish(&format!("{name}.a"), &Message::new("hello"))?;
             client.receive()?;
         }
-        let page = api.shows(
+        let page = api.await_matching(
             &format!("connections?protocol={name}"),
             &json!({"items": [{"messages_in": 3, "messages_out": 3}]}),
         )?;
@@ -36,7 +36,7 @@ fn each_protocol_counts_its_own_messages_beyond_a_disconnect() -> Result<()> {
         );
         expected[name] = json!({"connections": 0, "messages_in": 3, "messages_out": 3});
     }
-    api.shows(
+    api.await_matching(
         "overview",
         &json!({"nodes": [{"stats": {"protocols": expected}}], "replication": {"unavailable": 0}}),
     )
@@ -46,24 +46,30 @@ fn each_protocol_counts_its_own_messages_beyond_a_disconnect() -> Result<()> {
 #[test]
 fn mqtt_sessions_are_listed_with_their_backlog_and_deleted() -> Result<()> {
     let server = kafka::start("")?;
-    let (api, endpoint) = (Api::of(&server)?, endpoint(&server, "app")?);
+    let (api, endpoint) = (Api::new(&server)?, endpoint(&server, "app")?);
     for name in ["a.b/c *", &"long".repeat(100)] {
         endpoint.connect(Protocol::Mqtt)?.create_durable(name, "news.>")?;
     }
     let _long = Mqtt::session(&endpoint, &"wide".repeat(100))?;
     let mut online = Mqtt::session(&endpoint, "online")?;
-    api.shows("mqtt/sessions?connected=false", &json!({"total": 2}))?;
+    api.await_matching("mqtt/sessions?connected=false", &json!({"total": 2}))?;
     online.publish("news.today", &Message::new("a"))?;
-    api.lists("mqtt/sessions?connected=true&search=LINE", &["online"])?;
-    let page = api.lists("mqtt/sessions?sort=-name&offset=1&limit=1", &["a.b/c *"])?;
+    api.await_names("mqtt/sessions?connected=true&search=LINE", &["online"])?;
+    let page = api.await_names("mqtt/sessions?sort=-name&offset=1&limit=1", &["a.b/c *"])?;
     let shown =
         json!({"connected": false, "backlog": 1, "subscription_list": [{"filter": "news/#", "qos": 1}]});
-    api.shows(&format!("mqtt/session?name={}", first(&page, "name")?), &shown)?;
+    api.await_matching(
+        &format!("mqtt/session?name={}", first_item_field(&page, "name")?),
+        &shown,
+    )?;
     for total in (1..=4).rev() {
-        let page = api.shows("mqtt/sessions", &json!({"total": total}))?;
-        api.call("DELETE", &format!("mqtt/session?name={}", first(&page, "name")?))?;
+        let page = api.await_matching("mqtt/sessions", &json!({"total": total}))?;
+        api.call(
+            "DELETE",
+            &format!("mqtt/session?name={}", first_item_field(&page, "name")?),
+        )?;
     }
-    api.shows("mqtt/sessions", &json!({"total": 0}))?;
+    api.await_matching("mqtt/sessions", &json!({"total": 0}))?;
     assert!(online.publish("news.today", &Message::new("b")).is_err());
     Ok(())
 }
@@ -71,8 +77,8 @@ fn mqtt_sessions_are_listed_with_their_backlog_and_deleted() -> Result<()> {
 #[test]
 fn consumers_and_groups_are_sorted_by_lag_on_every_node() -> Result<()> {
     kafka::on_one_and_three(|nodes| {
-        let (api, endpoint) = (Api::of(&nodes[0])?, endpoint(&nodes[0], "app")?);
-        retry(PATIENCE, || {
+        let (api, endpoint) = (Api::new(&nodes[0])?, endpoint(&nodes[0], "app")?);
+        retry(WAIT_TIMEOUT, || {
             api.create(
                 "streams",
                 &json!({"name": "orders", "subjects": ["orders.>"], "replicas": nodes.len()}),
@@ -82,18 +88,18 @@ fn consumers_and_groups_are_sorted_by_lag_on_every_node() -> Result<()> {
         producer.create_topic("clicks", &[])?;
         for (id, subject) in [("1", "orders.a"), ("2", "orders.b"), ("3", "orders.b")] {
             let order = Message::new("order").with_header("Nats-Msg-Id", id);
-            retry(PATIENCE, || nats.store(subject, &order))?;
+            retry(WAIT_TIMEOUT, || nats.store(subject, &order))?;
             producer.send("clicks", &Message::new("click"))?;
         }
         for (name, position) in [("a", 2), ("b", 1)] {
-            retry(PATIENCE, || {
+            retry(WAIT_TIMEOUT, || {
                 nats.create_consumer(
                     "orders",
                     name,
                     json!({"filter_subject": format!("orders.{name}")}),
                 )
             })?;
-            retry(PATIENCE, || {
+            retry(WAIT_TIMEOUT, || {
                 api.create(
                     "offsets/reset",
                     &json!({"group": name, "topic": "clicks", "to": "position", "position": position}),
@@ -101,40 +107,40 @@ fn consumers_and_groups_are_sorted_by_lag_on_every_node() -> Result<()> {
             })?;
         }
         for node in nodes {
-            let api = Api::of(node)?;
+            let api = Api::new(node)?;
             for list in ["consumers", "groups"] {
-                api.shows(
+                api.await_matching(
                     &format!("{list}?sort=-lag"),
                     &json!({"items": [{"name": "b", "lag": 2}, {"name": "a", "lag": 1}]}),
                 )?;
-                api.shows(
+                api.await_matching(
                     &format!("{list}?offset=1"),
                     &json!({"total": 2, "items": [{"name": "b", "lag": 2}]}),
                 )?;
             }
-            api.shows(
+            api.await_matching(
                 "group?name=a",
                 &json!({"partitions": [{"topic": "clicks", "offset": "2", "end_offset": "3"}]}),
             )?;
-            api.shows("consumer?stream=orders&name=a", &json!({"filters": ["orders.a"]}))?;
+            api.await_matching("consumer?stream=orders&name=a", &json!({"filters": ["orders.a"]}))?;
         }
         for (path, list) in [
             ("consumer?stream=orders&name=a", "consumers"),
             ("group?name=a", "groups"),
         ] {
-            retry(PATIENCE, || {
+            retry(WAIT_TIMEOUT, || {
                 let response = api.0.send("DELETE", &format!("/api/v1/{path}"), b"")?;
                 ensure!(matches!(response.status, 204 | 404), "{}", response.text());
                 Ok(())
             })?;
-            api.lists(list, &["b"])?;
+            api.await_names(list, &["b"])?;
         }
         Ok(())
     })
 }
 
 #[test]
-fn accounts_and_permissions_bound_an_administrator() -> Result<()> {
+fn accounts_and_permissions_restrict_an_administrator() -> Result<()> {
     let user = |name, account| json!({"name": name, "password": name, "account": account, "admin_role": "administrator"});
     let mut limited = user("limited", "A");
     limited["permissions"] = json!({"publish": {"allow": ["own.>"]}, "subscribe": {"allow": ["own.>"]}});
@@ -142,21 +148,21 @@ fn accounts_and_permissions_bound_an_administrator() -> Result<()> {
     let server = kafka::start(
         &json!({"auth": {"accounts": [{"name": "A"}, {"name": "B"}], "users": users}}).to_string(),
     )?;
-    let api = Api::of(&server)?;
+    let api = Api::new(&server)?;
     let [ann, bob, sys, limited] = ["ann", "bob", "sys", "limited"].map(|user| api.login(user));
     let _client = Mqtt::session(&endpoint(&server, "ann")?, "device")?;
-    let page = sys.shows(
+    let page = sys.await_matching(
         "connections",
         &json!({"items": [{"account": "A", "user": "ann", "name": "device"}]}),
     )?;
     let mut paths = vec![
-        format!("connection?id={}", first(&page, "id")?),
+        format!("connection?id={}", first_item_field(&page, "id")?),
         "mqtt/session?name=device".to_owned(),
     ];
     for kind in ["stream", "bucket", "topic", "queue"] {
         ann.create(&format!("{kind}s"), &json!({"name": kind}))?;
-        bob.lists(&format!("{kind}s"), &[])?;
-        sys.lists(&format!("{kind}s?account=A"), &[kind])?;
+        bob.await_names(&format!("{kind}s"), &[])?;
+        sys.await_names(&format!("{kind}s?account=A"), &[kind])?;
         assert_eq!(
             limited.refusal("POST", &format!("{kind}s"), &json!({"name": "new"}))?,
             403,
@@ -174,7 +180,7 @@ fn accounts_and_permissions_bound_an_administrator() -> Result<()> {
         assert_eq!(limited.refusal("DELETE", &path, &Value::Null)?, 403, "{path}");
         ann.get(&path)?;
     }
-    limited.lists("topics", &[])?;
-    bob.shows("overview", &json!({"totals": {"connections": 0, "queues": 0}}))
+    limited.await_names("topics", &[])?;
+    bob.await_matching("overview", &json!({"totals": {"connections": 0, "queues": 0}}))
         .map(drop)
 }

@@ -2,33 +2,36 @@
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Client, Mqtt, Nats, Protocol, is_timeout, retry};
-use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use mainstem_tests::{cluster, http, kafka};
 use serde_json::{Value, json};
 
-use crate::support::{Api, contains, endpoint, first};
+use crate::support::{Api, contains, endpoint, first_item_field};
 
 #[test]
 fn clients_of_every_protocol_are_disconnected_through_another_node() -> Result<()> {
     let nodes = kafka::start_cluster()?;
-    let (api, endpoint) = (Api::of(&nodes[0])?, endpoint(&nodes[1], "app")?);
+    let (api, endpoint) = (Api::new(&nodes[0])?, endpoint(&nodes[1], "app")?);
     let disconnect = |protocol: &str| {
         let list = format!("connections?protocol={protocol}");
-        let page = api.shows(&list, &json!({"items": [{"node": "n1"}]}))?;
-        retry(PATIENCE, || {
-            api.call("DELETE", &format!("connection?id={}", first(&page, "id")?))
+        let page = api.await_matching(&list, &json!({"items": [{"node": "n1"}]}))?;
+        retry(WAIT_TIMEOUT, || {
+            api.call(
+                "DELETE",
+                &format!("connection?id={}", first_item_field(&page, "id")?),
+            )
         })?;
-        api.shows(&list, &json!({"total": 0, "missing": []}))
+        api.await_matching(&list, &json!({"total": 0, "missing": []}))
     };
     for protocol in Protocol::ALL {
-        let mut client = retry(PATIENCE, || endpoint.connect(protocol))?;
+        let mut client = retry(WAIT_TIMEOUT, || endpoint.connect(protocol))?;
         disconnect(protocol.name())?;
         assert!(
             client.subscribe("a.>").is_err_and(|error| !is_timeout(&error)),
             "{protocol}"
         );
     }
-    let mut events = http::Client::of(&nodes[1], "http")?
+    let mut events = http::Client::for_api(&nodes[1], "http")?
         .with("accept", "text/event-stream")
         .open("GET", "/v1/nats/news", b"")?;
     assert_eq!(events.head()?.status, 200);
@@ -41,21 +44,23 @@ fn clients_of_every_protocol_are_disconnected_through_another_node() -> Result<(
 }
 
 #[test]
-fn absent_nodes_are_named_and_the_rest_is_shown() -> Result<()> {
+fn unreachable_nodes_are_reported_with_partial_results() -> Result<()> {
     let nodes = kafka::start_cluster()?;
-    let api = Api::of(&nodes[0])?;
-    retry(PATIENCE, || {
+    let api = Api::new(&nodes[0])?;
+    retry(WAIT_TIMEOUT, || {
         api.create("streams", &json!({"name": "orders", "replicas": 3}))
     })?;
-    retry(PATIENCE, || api.create("queues", &json!({"name": "jobs"})))?;
-    let _device = retry(PATIENCE, || Mqtt::session(&endpoint(&nodes[1], "app")?, "device"))?;
-    api.shows("exchanges", &json!({"total": 5}))?;
-    api.shows(
+    retry(WAIT_TIMEOUT, || api.create("queues", &json!({"name": "jobs"})))?;
+    let _device = retry(WAIT_TIMEOUT, || {
+        Mqtt::session(&endpoint(&nodes[1], "app")?, "device")
+    })?;
+    api.await_matching("exchanges", &json!({"total": 5}))?;
+    api.await_matching(
         "overview",
         &json!({"missing": [], "replication": {"degraded": 0, "unavailable": 0, "under_replicated": 0}}),
     )?;
-    let raises = |alarm: Value| {
-        retry(PATIENCE, || {
+    let await_alarm = |alarm: Value| {
+        retry(WAIT_TIMEOUT, || {
             let overview = api.get("overview")?;
             ensure!(
                 overview["alarms"]
@@ -70,29 +75,29 @@ fn absent_nodes_are_named_and_the_rest_is_shown() -> Result<()> {
     };
 
     nodes[2].pause()?;
-    api.shows(
+    api.await_matching(
         "overview",
         &json!({"missing": ["n2"], "nodes": [{"stats": {}}, {"stats": {}}, {"stats": null}]}),
     )?;
     nodes[2].signal(Signal::KILL)?;
-    raises(json!({"kind": "node_down", "node": "n2"}))?;
-    api.shows(
+    await_alarm(json!({"kind": "node_down", "node": "n2"}))?;
+    api.await_matching(
         "overview",
         &json!({"replication": {"healthy": 0, "unavailable": 0}}),
     )?;
-    api.shows(
+    api.await_matching(
         "queues",
         &json!({"missing": ["n2"], "items": [{"counts": {"ready": 0}}]}),
     )?;
-    api.shows(
+    api.await_matching(
         "mqtt/sessions",
         &json!({"missing": ["n2"], "items": [{"name": "device", "node": "n1"}]}),
     )?;
 
     nodes[1].signal(Signal::KILL)?;
-    raises(json!({"kind": "no_quorum"}))?;
-    api.lists("streams", &["orders"])?;
-    api.shows("exchanges", &json!({"total": 5}))?;
+    await_alarm(json!({"kind": "no_quorum"}))?;
+    api.await_names("streams", &["orders"])?;
+    api.await_matching("exchanges", &json!({"total": 5}))?;
     assert_eq!(api.refusal("GET", "connection?id=1-1", &Value::Null)?, 503);
     Ok(())
 }
@@ -100,7 +105,7 @@ fn absent_nodes_are_named_and_the_rest_is_shown() -> Result<()> {
 #[test]
 fn a_node_without_streams_reports_its_clients() -> Result<()> {
     let base = cluster::free_base(&[0, 1])?;
-    let [host, guest] = [base, base + 1].map(|port| format!("127.0.0.1:{port}"));
+    let [host, client_only] = [base, base + 1].map(|port| format!("127.0.0.1:{port}"));
     let start = |yaml, name, listen: &str| {
         kafka::launch(yaml)?
             .args([
@@ -113,12 +118,12 @@ fn a_node_without_streams_reports_its_clients() -> Result<()> {
             ])
             .start()
     };
-    let (host, guest) = (
+    let (host, client_only) = (
         start("", "host", &host)?,
-        start("streams: {enabled: false}", "guest", &guest)?,
+        start("streams: {enabled: false}", "guest", &client_only)?,
     );
-    let (api, mut endpoint) = (Api::of(&host)?, endpoint(&host, "app")?);
-    endpoint.addresses[Protocol::Nats as usize] = guest.nats_address()?;
+    let (api, mut endpoint) = (Api::new(&host)?, endpoint(&host, "app")?);
+    endpoint.addresses[Protocol::Nats as usize] = client_only.nats_address()?;
     let mut client = Nats::connect(&endpoint)?;
     // Enough subscriptions that the reply of the node without streams spans three chunks.
     let subjects = Vec::from_iter((100..300).map(|number| number.to_string().repeat(1_000)));
@@ -126,13 +131,13 @@ fn a_node_without_streams_reports_its_clients() -> Result<()> {
         .iter()
         .try_for_each(|subject| client.subscribe(subject))?;
     let listed = Value::from_iter(subjects.iter().map(|subject| json!({"target": subject})));
-    api.shows(
+    api.await_matching(
         "overview",
         &json!({"nodes": [{"name": "guest", "state": "no-streams"}, {"name": "host"}]}),
     )?;
-    api.shows(
+    api.await_matching(
         "connections?subscriptions=true",
         &json!({"items": [{"node": "guest", "subscription_list": listed}]}),
     )?;
-    api.shows("queues", &json!({"missing": []})).map(drop)
+    api.await_matching("queues", &json!({"missing": []})).map(drop)
 }

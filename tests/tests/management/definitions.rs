@@ -11,7 +11,7 @@ use crate::support::{cli, contains};
 /// Creates a queue and an exchange named `old`, and returns definitions that redeclare them with different settings, along with
 /// new entities.
 fn prepare(server: &Server) -> Result<Value> {
-    let api = Client::of(server, "management")?;
+    let api = Client::for_api(server, "management")?;
     api.json("PUT", "/api/queues/%2F/old", &json!({"durable": true}))?
         .ok()?;
     api.json("PUT", "/api/exchanges/%2F/old", &json!({"type": "fanout"}))?
@@ -28,7 +28,9 @@ fn prepare(server: &Server) -> Result<Value> {
 }
 
 fn check_imported(server: &Server) -> Result<()> {
-    let found = Client::of(server, "management")?.get("/api/definitions")?.ok()?;
+    let found = Client::for_api(server, "management")?
+        .get("/api/definitions")?
+        .ok()?;
     let expected = json!({
         "queues": [{"name": "new", "durable": true}, {"name": "old"}, {"name": "transient", "durable": false}],
         "exchanges": [{"name": "new", "durable": true}, {"name": "old", "type": "fanout"}],
@@ -43,9 +45,9 @@ fn check_imported(server: &Server) -> Result<()> {
 }
 
 #[test]
-fn the_api_defaults_to_durable_and_continues_after_what_exists() -> Result<()> {
+fn the_api_defaults_to_durable_and_skips_existing_entities() -> Result<()> {
     let server = kafka::start("")?;
-    let api = Client::of(&server, "management")?;
+    let api = Client::for_api(&server, "management")?;
     let response = api.json("POST", "/api/definitions", &prepare(&server)?)?.ok()?;
     assert_eq!(
         response["warning"],
@@ -65,9 +67,9 @@ fn the_api_defaults_to_durable_and_continues_after_what_exists() -> Result<()> {
 }
 
 #[test]
-fn the_cli_defaults_to_durable_and_continues_after_what_exists() -> Result<()> {
+fn the_cli_defaults_to_durable_and_skips_existing_entities() -> Result<()> {
     let server = kafka::start("")?;
-    std::fs::write(server.folder().join("rabbit.json"), prepare(&server)?.to_string())?;
+    std::fs::write(server.dir().join("rabbit.json"), prepare(&server)?.to_string())?;
     let output = cli(&server, &["definitions", "import", "rabbit.json"])?;
     let errors = String::from_utf8(output.stderr)?;
     assert!(

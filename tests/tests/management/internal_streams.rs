@@ -53,7 +53,7 @@ fn internal_streams_are_removed_only_with_the_override() -> Result<()> {
 fn plain_streams_buckets_and_documented_resets_need_no_override() -> Result<()> {
     let server = kafka::start("")?;
     let schema = json!({"schema": "\"string\""});
-    http::Client::of(&server, "registry")?
+    http::Client::for_api(&server, "registry")?
         .json("POST", "/subjects/orders-value/versions", &schema)?
         .ok()?;
     for line in [

@@ -45,7 +45,7 @@ async fn a_peek_follows_priorities_and_skips_expired_messages() -> Result<()> {
 
 #[tokio::test]
 async fn every_node_shows_only_ready_messages() -> Result<()> {
-    const HELD: usize = 300;
+    const UNACKED: usize = 300;
     const STORED: usize = 600;
     let nodes = start_cluster()?;
     let mut client = until("the queue is declared", async || {
@@ -61,11 +61,11 @@ async fn every_node_shows_only_ready_messages() -> Result<()> {
         Ok((client.declare("q").await? as usize == STORED).then_some(()))
     })
     .await?;
-    client.consume("q", HELD as u16).await?;
-    for _ in 0..HELD {
+    client.consume("q", UNACKED as u16).await?;
+    for _ in 0..UNACKED {
         client.delivery().await?;
     }
-    let ready: String = (HELD..STORED).map(|number| format!("{number}\n")).collect();
+    let ready: String = (UNACKED..STORED).map(|number| format!("{number}\n")).collect();
     for node in &nodes {
         assert_eq!(output(node, "queue get q -n 1000")?, ready);
     }

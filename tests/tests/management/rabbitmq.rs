@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::Client;
 use mainstem_tests::protocols::retry;
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use mainstem_tests::{amqp, kafka};
 use serde_json::{Value, json};
 
@@ -17,13 +17,13 @@ fn message(key: &str) -> Value {
     json!({"routing_key": key, "payload": "/wA=", "payload_encoding": "base64", "properties": properties})
 }
 
-fn take(mode: &str) -> Value {
+fn get_request(mode: &str) -> Value {
     json!({"count": "5", "ackmode": mode, "encoding": "auto"})
 }
 
 /// Polls `path` until the response matches `fields`, a map from JSON pointer to expected value.
-fn expect(api: &Client, path: &str, fields: &Value) -> Result<Value> {
-    retry(PATIENCE, || {
+fn await_fields(api: &Client, path: &str, fields: &Value) -> Result<Value> {
+    retry(WAIT_TIMEOUT, || {
         let found = api.get(&format!("/api/{path}"))?.ok()?;
         for (pointer, value) in fields.as_object().into_iter().flatten() {
             ensure!(
@@ -36,28 +36,28 @@ fn expect(api: &Client, path: &str, fields: &Value) -> Result<Value> {
 }
 
 #[test]
-fn nservicebus_keda_and_flower_get_what_they_read() -> Result<()> {
+fn responses_have_the_fields_that_nservicebus_keda_and_flower_need() -> Result<()> {
     kafka::on_one_and_three(|nodes| {
-        let first = Client::of(&nodes[0], "management")?;
-        let api = Client::of(&nodes[nodes.len() - 1], "management")?.login("guest", "guest");
-        let put = |path: &str, body: Value| retry(PATIENCE, || first.json("PUT", path, &body)?.ok());
+        let first = Client::for_api(&nodes[0], "management")?;
+        let api = Client::for_api(&nodes[nodes.len() - 1], "management")?.login("guest", "guest");
+        let put = |path: &str, body: Value| retry(WAIT_TIMEOUT, || first.json("PUT", path, &body)?.ok());
         put(
             "/api/queues/%2F/Sales.In",
             json!({"durable": true, "arguments": {"x-queue-type": "quorum"}}),
         )?;
         put("/api/queues/%2F/celery", json!({"durable": true}))?;
 
-        expect(
+        await_fields(
             &api,
             "overview",
             &json!({"/rabbitmq_version": "4.2.5", "/disable_stats": false, "/object_totals/queues": 2}),
         )?;
-        expect(
+        await_fields(
             &api,
             "feature-flags",
             &json!({"/1/name": "stream_queue", "/1/state": "enabled"}),
         )?;
-        expect(
+        await_fields(
             &api,
             "queues/%2F/Sales.In",
             &json!({"/type": "quorum", "/delivery_limit": 20, "/effective_policy_definition": {}}),
@@ -67,21 +67,21 @@ fn nservicebus_keda_and_flower_get_what_they_read() -> Result<()> {
             &format!("/api/policies/%2F/{name}"),
             json!({"pattern": r"^Sales\.In$", "apply-to": "quorum_queues", "definition": limit, "priority": 0}),
         )?;
-        expect(
+        await_fields(
             &api,
             "queues/%2F/Sales.In",
             &json!({"/policy": name, "/delivery_limit": 100_000, "/effective_policy_definition": limit}),
         )?;
-        expect(
+        await_fields(
             &api,
             "queues/%2F/?page=2&page_size=1",
             &json!({"/page_count": 2, "/item_count": 1}),
         )?;
 
         let by_pattern = "queues/%2F?page=1&use_regex=true&pagination=false&name=%5Ecel.%2A&page_size=100";
-        retry(PATIENCE, || {
+        retry(WAIT_TIMEOUT, || {
             first.json("POST", PUBLISH, &message("celery"))?.ok()?;
-            let page = expect(
+            let page = await_fields(
                 &api,
                 by_pattern,
                 &json!({"/page_count": 1, "/filtered_count": 1, "/total_count": 2}),
@@ -98,24 +98,24 @@ fn nservicebus_keda_and_flower_get_what_they_read() -> Result<()> {
             Ok(())
         })?;
 
-        expect(
+        await_fields(
             &api,
             "queues/%2F?sort=messages&sort_reverse=true",
             &json!({"/0/name": "celery", "/0/head_message_timestamp": 1234, "/0/consumers": 0, "/1/messages": 0}),
         )?;
-        expect(
+        await_fields(
             &api,
             "nodes?sort=",
             &json!({"/0/running": true, "/0/disk_free_alarm": false}),
         )?;
-        expect(&api, "health/checks/alarms", &json!({"/status": "ok"})).map(drop)
+        await_fields(&api, "health/checks/alarms", &json!({"/status": "ok"})).map(drop)
     })
 }
 
 #[test]
 fn definitions_bindings_and_messages_round_trip() -> Result<()> {
     let server = kafka::start("")?;
-    let api = Client::of(&server, "management")?;
+    let api = Client::for_api(&server, "management")?;
     for (path, body, status) in [
         ("queues/%2F/a%2Fb", json!({"durable": true}), 201),
         (
@@ -149,7 +149,7 @@ fn definitions_bindings_and_messages_round_trip() -> Result<()> {
     assert_eq!(api.get("/api/definitions/copy")?.ok()?, definitions);
     api.json("POST", "/api/definitions", &api.get("/api/definitions")?.ok()?)?
         .ok()?;
-    expect(
+    await_fields(
         &api,
         "queues?page=2&page_size=1&columns=vhost",
         &json!({"/items": [{"vhost": "copy"}]}),
@@ -167,7 +167,10 @@ fn definitions_bindings_and_messages_round_trip() -> Result<()> {
         );
         assert_eq!(api.send("DELETE", &binding, b"")?.status, status);
     }
-    let get = |mode| api.json("POST", "/api/queues/copy/a%2Fb/get", &take(mode))?.ok();
+    let get = |mode| {
+        api.json("POST", "/api/queues/copy/a%2Fb/get", &get_request(mode))?
+            .ok()
+    };
     for mode in ["ack_requeue_true", "ack_requeue_false"] {
         let got = get(mode)?;
         for field in ["routing_key", "payload", "payload_encoding", "properties"] {
@@ -175,7 +178,7 @@ fn definitions_bindings_and_messages_round_trip() -> Result<()> {
         }
     }
     assert_eq!(get("ack_requeue_true")?, json!([]));
-    expect(
+    await_fields(
         &api,
         "queues/copy/a%2Fb",
         &json!({"/message_stats/redeliver": 1, "/head_message_timestamp": null}),
@@ -187,14 +190,14 @@ fn definitions_bindings_and_messages_round_trip() -> Result<()> {
 async fn connections_are_listed_and_closed() -> Result<()> {
     let server = kafka::start("")?;
     let (api, mut client) = (
-        Client::of(&server, "management")?,
+        Client::for_api(&server, "management")?,
         amqp::Client::connect(amqp::address(&server)?).await?,
     );
     client.declare("q").await?;
     client.confirm().await?;
     client.consume("q", 1).await?;
     api.json("POST", PUBLISH, &message("q"))?.ok()?;
-    expect(
+    await_fields(
         &api,
         "queues/%2F/q",
         &json!({"/messages_unacknowledged": 1, "/consumers": 1, "/message_stats/deliver_get": 1}),
@@ -204,7 +207,7 @@ async fn connections_are_listed_and_closed() -> Result<()> {
         "/0/queue/name": "q", "/0/active": true, "/0/exclusive": false, "/0/prefetch_count": 1, "/0/arguments": {},
         "/0/consumer_timeout": 1_800_000, "/0/channel_details/peer_host": "127.0.0.1",
     });
-    let details = &expect(&api, "consumers/%2F", &consumer)?[0]["channel_details"];
+    let details = &await_fields(&api, "consumers/%2F", &consumer)?[0]["channel_details"];
     assert!(
         details["user"].is_string() && details["peer_port"].is_u64(),
         "{details}"
@@ -213,16 +216,16 @@ async fn connections_are_listed_and_closed() -> Result<()> {
         "/0/number": 1, "/0/consumer_count": 1, "/0/confirm": true, "/0/prefetch_count": 1,
         "/0/messages_unacknowledged": 1, "/0/messages_unconfirmed": 0,
     });
-    expect(&api, "channels", &channel)?;
-    expect(&api, "nodes", &json!({"/0/os_pid": "0"}))?;
+    await_fields(&api, "channels", &channel)?;
+    await_fields(&api, "nodes", &json!({"/0/os_pid": "0"}))?;
     api.json("POST", PUBLISH, &message("unroutable"))?.ok()?;
-    expect(
+    await_fields(
         &api,
         "exchanges/%2F",
         &json!({"/0/message_stats/publish_in": 2, "/0/message_stats/publish_out": 1}),
     )?;
     assert!(api.get("/api/nodes")?.ok()?[0]["mem_limit"].as_u64() > Some(0));
-    let all = expect(
+    let all = await_fields(
         &api,
         "connections",
         &json!({"/0/protocol": "AMQP 0-9-1", "/0/vhost": "/"}),
@@ -233,7 +236,7 @@ async fn connections_are_listed_and_closed() -> Result<()> {
         b"",
     )?
     .ok()?;
-    expect(
+    await_fields(
         &api,
         "queues/%2F/q",
         &json!({"/messages_ready": 1, "/consumers": 0}),
@@ -244,8 +247,8 @@ async fn connections_are_listed_and_closed() -> Result<()> {
 #[test]
 fn roles_permissions_and_accounts_apply() -> Result<()> {
     let server = kafka::start(USERS)?;
-    let (api, none) = (Client::of(&server, "management")?, json!({}));
-    let (get, peek) = ("/api/queues/%2F/q/get", take("ack_requeue_true"));
+    let (api, none) = (Client::for_api(&server, "management")?, json!({}));
+    let (get, peek) = ("/api/queues/%2F/q/get", get_request("ack_requeue_true"));
     for (user, method, path, body, status) in [
         ("nobody", "GET", "/api/overview", &none, 401),
         ("app", "GET", "/api/overview", &none, 401),
@@ -278,8 +281,8 @@ fn roles_permissions_and_accounts_apply() -> Result<()> {
             response.text()
         );
     }
-    expect(&api.login("tenant", "tulip"), "queues", &json!({"": []}))?;
-    expect(
+    await_fields(&api.login("tenant", "tulip"), "queues", &json!({"": []}))?;
+    await_fields(
         &api.login("sys", "tulip"),
         "vhosts?columns=name",
         &json!({"": [{"name": "/"}, {"name": "B"}]}),
@@ -302,10 +305,10 @@ fn roles_permissions_and_accounts_apply() -> Result<()> {
             json!({"/head_message_timestamp": null}),
         ),
     ] {
-        expect(&api.login(user, "tulip"), path, &fields)?;
+        await_fields(&api.login(user, "tulip"), path, &fields)?;
     }
-    let console = Client::of(&server, "console")?.login("admin", "tulip");
-    expect(
+    let console = Client::for_api(&server, "console")?.login("admin", "tulip");
+    await_fields(
         &console,
         "v1/audit?q=limited",
         &json!({"/items/0/via": "management", "/items/0/outcome": "refused"}),

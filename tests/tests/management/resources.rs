@@ -7,12 +7,12 @@ use mainstem_tests::kafka;
 use mainstem_tests::protocols::{Amqp, Client, Kafka, Message, Nats};
 use serde_json::{Value, json};
 
-use crate::support::{Api, encode, endpoint, first};
+use crate::support::{Api, encode, endpoint, first_item_field};
 
 #[test]
 fn queues_of_any_name_are_paged_sorted_purged_and_deleted() -> Result<()> {
     let server = kafka::start("")?;
-    let (api, mut amqp) = (Api::of(&server)?, Amqp::connect(&endpoint(&server, "app")?)?);
+    let (api, mut amqp) = (Api::new(&server)?, Amqp::connect(&endpoint(&server, "app")?)?);
     let names = ["..", "<b>&name=x", "a b/%2F+", "grüße"];
     for (name, messages) in names.into_iter().zip([1, 3, 0, 2]) {
         api.create(
@@ -21,24 +21,27 @@ fn queues_of_any_name_are_paged_sorted_purged_and_deleted() -> Result<()> {
         )?;
         (0..messages).try_for_each(|_| amqp.send(name, &Message::new("job")))?;
     }
-    api.lists("queues", &names)?;
-    assert_eq!(api.lists("queues?offset=1&limit=2", &names[1..3])?["total"], 4);
-    api.lists("queues?sort=-name&limit=1", &["grüße"])?;
-    api.lists("queues?sort=-messages&limit=3", &[names[1], names[3], names[0]])?;
-    api.lists(&format!("queues?offset={}", u64::MAX), &[])?;
+    api.await_names("queues", &names)?;
     assert_eq!(
-        api.lists(&format!("queues?search={}", encode("GRÜ")), &["grüße"])?["total"],
+        api.await_names("queues?offset=1&limit=2", &names[1..3])?["total"],
+        4
+    );
+    api.await_names("queues?sort=-name&limit=1", &["grüße"])?;
+    api.await_names("queues?sort=-messages&limit=3", &[names[1], names[3], names[0]])?;
+    api.await_names(&format!("queues?offset={}", u64::MAX), &[])?;
+    assert_eq!(
+        api.await_names(&format!("queues?search={}", encode("GRÜ")), &["grüße"])?["total"],
         1
     );
-    api.shows(
+    api.await_matching(
         "overview",
         &json!({"totals": {"queues": 4, "streams": 0, "queue_messages": 6}}),
     )?;
 
     amqp.resume("..", "")?;
-    api.shows("queue?name=..", &json!({"type": "quorum", "counts": {"ready": 0, "unacknowledged": 1, "consumers": 1, "published": 1, "delivered": 1}}))?;
-    api.shows("connections?queue=..", &json!({"total": 1}))?;
-    api.shows("connections?queue=other", &json!({"total": 0}))?;
+    api.await_matching("queue?name=..", &json!({"type": "quorum", "counts": {"ready": 0, "unacknowledged": 1, "consumers": 1, "published": 1, "delivered": 1}}))?;
+    api.await_matching("connections?queue=..", &json!({"total": 1}))?;
+    api.await_matching("connections?queue=other", &json!({"total": 0}))?;
     assert_eq!(
         api.refusal("DELETE", "queue?name=..&if_unused=true", &Value::Null)?,
         409
@@ -59,7 +62,7 @@ fn queues_of_any_name_are_paged_sorted_purged_and_deleted() -> Result<()> {
 #[test]
 fn streams_buckets_and_topics_are_created_purged_and_deleted() -> Result<()> {
     let server = kafka::start("")?;
-    let (api, endpoint) = (Api::of(&server)?, endpoint(&server, "app")?);
+    let (api, endpoint) = (Api::new(&server)?, endpoint(&server, "app")?);
     api.create(
         "streams",
         &json!({"name": "orders", "subjects": ["orders.>"], "max_age_seconds": 3600}),
@@ -93,28 +96,28 @@ fn streams_buckets_and_topics_are_created_purged_and_deleted() -> Result<()> {
         409
     );
     for (kind, name, shown) in expected {
-        api.lists(&format!("{kind}s?sort=bytes"), &[name])?;
-        api.shows(&format!("{kind}?name={name}"), &shown)?;
+        api.await_names(&format!("{kind}s?sort=bytes"), &[name])?;
+        api.await_matching(&format!("{kind}?name={name}"), &shown)?;
         assert_eq!(
             api.call("POST", &format!("{kind}/purge?name={name}"))?["messages"],
             1
         );
         api.call("DELETE", &format!("{kind}?name={name}"))?;
-        api.lists(&format!("{kind}s"), &[])?;
+        api.await_names(&format!("{kind}s"), &[])?;
     }
     api.create("buckets", &json!({"name": "files", "kind": "object"}))?;
-    api.shows("bucket?name=files&kind=object", &json!({"stream": "OBJ_files"}))
+    api.await_matching("bucket?name=files&kind=object", &json!({"stream": "OBJ_files"}))
         .map(drop)
 }
 
 #[test]
 fn large_numbers_are_strings_and_bindings_are_deleted_by_id() -> Result<()> {
     let server = kafka::start("")?;
-    let (api, large) = (Api::of(&server)?, (1_u64 << 53) + 1);
+    let (api, large) = (Api::new(&server)?, (1_u64 << 53) + 1);
     let mut nats = Nats::connect(&endpoint(&server, "app")?)?;
     nats.create_stream("late", json!({"first_seq": large}))?;
     nats.store("late.1", &Message::new("a"))?;
-    api.shows(
+    api.await_matching(
         "stream?name=late",
         &json!({"stats": {"last_sequence": large.to_string()}}),
     )?;
@@ -126,21 +129,24 @@ fn large_numbers_are_strings_and_bindings_are_deleted_by_id() -> Result<()> {
         &json!({"source": "in/out", "destination": "jobs", "arguments": {"id": large, "small": 7}}),
     )?;
     api.create("bindings", &json!({"source": "amq.topic", "destination": "in/out", "destination_type": "exchange", "routing_key": "a.#"}))?;
-    api.lists("exchanges?search=/OUT", &["in/out"])?;
-    let page = api.shows(
+    api.await_names("exchanges?search=/OUT", &["in/out"])?;
+    let page = api.await_matching(
         "bindings?destination=jobs",
         &json!({"items": [{"arguments": {"id": large.to_string(), "small": 7}}]}),
     )?;
-    api.call("DELETE", &format!("binding?id={}", first(&page, "id")?))?;
-    api.shows("bindings", &json!({"items": [{"routing_key": "a.#"}]}))?;
+    api.call(
+        "DELETE",
+        &format!("binding?id={}", first_item_field(&page, "id")?),
+    )?;
+    api.await_matching("bindings", &json!({"items": [{"routing_key": "a.#"}]}))?;
     api.call("DELETE", "exchange?name=in/out")?;
-    api.shows("bindings", &json!({"total": 0})).map(drop)
+    api.await_matching("bindings", &json!({"total": 0})).map(drop)
 }
 
 #[test]
 fn bad_requests_get_a_status_and_a_message() -> Result<()> {
     let server = kafka::start("")?;
-    let api = Api::of(&server)?;
+    let api = Api::new(&server)?;
     api.create("queues", &json!({"name": "jobs"}))?;
     for (path, status) in [
         ("queues?sort=color", 400),
@@ -184,7 +190,7 @@ fn bad_requests_get_a_status_and_a_message() -> Result<()> {
 #[test]
 fn the_openapi_document_is_consistent() -> Result<()> {
     let server = kafka::start("")?;
-    let document = Api::of(&server)?.get("openapi.json")?;
+    let document = Api::new(&server)?.get("openapi.json")?;
     let text = document.to_string();
     let values = |field: &'static str| {
         text.split(field)

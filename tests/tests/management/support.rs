@@ -4,7 +4,7 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Endpoint, Protocol, retry};
-use mainstem_tests::server::{PATIENCE, Server};
+use mainstem_tests::server::{Server, WAIT_TIMEOUT};
 use mainstem_tests::{binaries, http};
 use serde_json::{Value, json};
 
@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 pub struct Api(pub http::Client);
 
 impl Api {
-    pub fn of(server: &Server) -> Result<Self> {
-        http::Client::of(server, "console").map(Self)
+    pub fn new(server: &Server) -> Result<Self> {
+        http::Client::for_api(server, "console").map(Self)
     }
 
     /// Returns a client authenticated as `user`, whose password equals its name.
@@ -53,8 +53,8 @@ impl Api {
     }
 
     /// Waits until the response [contains] `expected`, and returns it.
-    pub fn shows(&self, path: &str, expected: &Value) -> Result<Value> {
-        retry(PATIENCE, || {
+    pub fn await_matching(&self, path: &str, expected: &Value) -> Result<Value> {
+        retry(WAIT_TIMEOUT, || {
             let found = self.get(path)?;
             ensure!(
                 contains(&found, expected),
@@ -65,8 +65,8 @@ impl Api {
     }
 
     /// Waits until a list has these names, in this order.
-    pub fn lists(&self, path: &str, names: &[&str]) -> Result<Value> {
-        self.shows(
+    pub fn await_names(&self, path: &str, names: &[&str]) -> Result<Value> {
+        self.await_matching(
             path,
             &json!({"items": Value::from_iter(names.iter().map(|name| json!({"name": name})))}),
         )
@@ -96,7 +96,7 @@ pub fn endpoint(server: &Server, user: &str) -> Result<Endpoint> {
         gateway: None,
         user: user.to_owned(),
         replicas: 1,
-        timeout: PATIENCE,
+        timeout: WAIT_TIMEOUT,
     })
 }
 
@@ -105,7 +105,7 @@ pub fn cli(server: &Server, arguments: &[&str]) -> Result<Output> {
     Ok(Command::new(std::fs::canonicalize(binaries::broker()?)?)
         .args(arguments)
         .args(["--server", &format!("nats://{}", server.nats_address()?)])
-        .current_dir(server.folder())
+        .current_dir(server.dir())
         .stdin(Stdio::null())
         .output()?)
 }
@@ -115,7 +115,7 @@ pub fn encode(text: &str) -> String {
 }
 
 /// Returns a string field of the page's first item, percent-encoded for a query.
-pub fn first(page: &Value, field: &str) -> Result<String> {
+pub fn first_item_field(page: &Value, field: &str) -> Result<String> {
     page["items"][0][field]
         .as_str()
         .map(encode)

@@ -23,7 +23,7 @@ async fn a_backlog_may_exceed_receive_maximum() -> Result<()> {
     for (login, qos, dup) in [
         (Login::v5("a"), 1, false),
         (Login::v5("b"), 2, true),
-        (Login::v5("c").keeping(), 2, false),
+        (Login::v5("c").persistent(), 2, false),
     ] {
         let mut client = login.connect(broker.address()?).await?;
         client.send(burst("a", qos, dup, 1..=500)).await?;
@@ -42,7 +42,7 @@ async fn subscribes_do_not_each_rewrite_the_session() -> Result<()> {
         .connect(broker.address()?)
         .await?;
     let mut persistent = Login::new(Version::V3_1_1, "p")
-        .keeping()
+        .persistent()
         .connect(broker.address()?)
         .await?;
     let subscribe = |id: u16| {
@@ -70,7 +70,7 @@ async fn subscribes_do_not_each_rewrite_the_session() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_mebibyte_fits_and_the_limit_is_logged() -> Result<()> {
+async fn a_1_mib_payload_is_accepted_and_an_oversized_packet_is_logged() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::new(Version::V3_1_1, "c")
         .connect(broker.address()?)
@@ -90,7 +90,7 @@ async fn a_mebibyte_fits_and_the_limit_is_logged() -> Result<()> {
 #[tokio::test]
 async fn connack_precedes_live_and_shared_messages() -> Result<()> {
     let broker = Broker::start()?;
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let mut session = login.connect(broker.address()?).await?;
     session.subscribe("live", 0).await?;
     session.subscribe("$share/g/job", 1).await?;
@@ -103,7 +103,7 @@ async fn connack_precedes_live_and_shared_messages() -> Result<()> {
         }
     };
     // `connect` fails if the first packet is not a CONNACK.
-    let returns = async {
+    let reconnects = async {
         for _ in 0..20 {
             login.connect(broker.address()?).await?;
         }
@@ -111,6 +111,6 @@ async fn connack_precedes_live_and_shared_messages() -> Result<()> {
     };
     tokio::select! {
         failed = traffic => failed,
-        done = returns => done,
+        done = reconnects => done,
     }
 }

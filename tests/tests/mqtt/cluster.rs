@@ -15,66 +15,66 @@ pub fn addresses(cluster: &Cluster) -> Result<Vec<SocketAddr>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_is_at_every_node() -> Result<()> {
+async fn a_session_can_be_resumed_on_any_node() -> Result<()> {
     let cluster = Cluster::start_with(3, LISTEN).await?;
     let nodes = addresses(&cluster)?;
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let mut session = login.connect(nodes[0]).await?;
     session.subscribe("a", 2).await?;
     let mut publisher = Login::v5("p").connect(nodes[1]).await?;
     for payload in ["1", "2"] {
         publisher.publish(&Publish::new("a", payload).qos(1)).await?;
     }
-    let open = session.message().await?;
+    let unacked = session.message().await?;
     // Connecting with the same client ID takes over the session from another node.
     let mut moved = login.connect(nodes[2]).await?;
-    assert_eq!(session.end().await?, Some(0x8E));
+    assert_eq!(session.await_close().await?, Some(0x8E));
     ensure!(moved.session_present, "no session");
-    let again = moved.take().await?;
+    let redelivered = moved.take().await?;
     assert_eq!(
-        (again.said(), again.dup, again.packet_id),
-        ("1", true, open.packet_id)
+        (redelivered.payload_text(), redelivered.dup, redelivered.packet_id),
+        ("1", true, unacked.packet_id)
     );
-    assert_eq!(moved.take().await?.said(), "2");
+    assert_eq!(moved.take().await?.payload_text(), "2");
     Ok(())
 }
 
 /// Streams replicate independently, so a node can have a session's record before it has the messages that the record refers to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_session_has_not_acknowledged_comes_again_at_a_node_that_is_behind() -> Result<()> {
+async fn unacked_messages_are_redelivered_on_a_lagging_node() -> Result<()> {
     const ROUNDS: usize = 100;
     let cluster = Cluster::start_with(3, LISTEN).await?;
     let nodes = addresses(&cluster)?;
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let mut session = login.connect(nodes[0]).await?;
     session.subscribe("a", 1).await?;
     session.disconnect().await?;
-    let filling = "x".repeat(256 << 10);
+    let filler = "x".repeat(256 << 10);
     let fill = async |node| -> Result<()> {
         let mut publisher = Login::v5(&format!("f{node}")).connect(nodes[node]).await?;
         loop {
             publisher
-                .publish(&Publish::new("filling", &filling).qos(1))
+                .publish(&Publish::new("filling", &filler).qos(1))
                 .await?;
         }
     };
-    let go_round = async {
+    let rotate_nodes = async {
         let mut publisher = Login::v5("p").connect(nodes[0]).await?;
         for round in 0..ROUNDS {
             let payload = round.to_string();
             let mut session = login.connect(nodes[round % 3]).await?;
             publisher.publish(&Publish::new("a", &payload).qos(1)).await?;
-            assert_eq!(session.message().await?.said(), payload);
+            assert_eq!(session.message().await?.payload_text(), payload);
             // After the disconnect, the session record lists the message as in flight.
             session.disconnect().await?;
             let mut moved = login.connect(nodes[(round + 1) % 3]).await?;
-            assert_eq!(moved.take().await?.said(), payload);
+            assert_eq!(moved.take().await?.payload_text(), payload);
             moved.disconnect().await?;
         }
         Ok(())
     };
     tokio::select! {
-        done = go_round => done,
+        done = rotate_nodes => done,
         failed = fill(0) => failed,
         failed = fill(1) => failed,
         failed = fill(2) => failed,
@@ -89,7 +89,7 @@ async fn another_user_does_not_end_a_session_from_another_node() -> Result<()> {
     "#;
     let cluster = Cluster::start_with(3, &format!("{LISTEN}\n{users}")).await?;
     let nodes = addresses(&cluster)?;
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let mut session = login.clone().user("a", "a").connect(nodes[0]).await?;
     session.subscribe("a", 1).await?;
     for node in &nodes {
@@ -101,7 +101,7 @@ async fn another_user_does_not_end_a_session_from_another_node() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_subscribes_elsewhere_sees_what_is_retained() -> Result<()> {
+async fn retained_messages_are_visible_on_every_node() -> Result<()> {
     let cluster = Cluster::start_with(3, LISTEN).await?;
     let nodes = addresses(&cluster)?;
     let mut publisher = Login::v5("p").connect(nodes[0]).await?;
@@ -113,17 +113,17 @@ async fn who_subscribes_elsewhere_sees_what_is_retained() -> Result<()> {
         for node in &nodes {
             let mut late = Login::v5("late").connect(*node).await?;
             late.subscribe("a", 1).await?;
-            assert_eq!(late.take().await?.said(), payload);
+            assert_eq!(late.take().await?.payload_text(), payload);
         }
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_dies_and_its_clients_go_on_at_another() -> Result<()> {
+async fn clients_resume_on_another_node_after_a_crash() -> Result<()> {
     let mut cluster = Cluster::start_with(3, LISTEN).await?;
     let nodes = addresses(&cluster)?;
-    let (from, to) = (Login::v5("p").keeping(), Login::v5("s").keeping());
+    let (from, to) = (Login::v5("p").persistent(), Login::v5("s").persistent());
     let mut subscriber = to.connect(nodes[0]).await?;
     subscriber.subscribe("a", 2).await?;
     let mut publisher = from.connect(nodes[0]).await?;
@@ -151,18 +151,18 @@ async fn a_node_dies_and_its_clients_go_on_at_another() -> Result<()> {
 /// The session and message streams have three replicas, so one of four nodes lacks a replica of each. It must still serve its
 /// clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_a_replica_is_as_good() -> Result<()> {
+async fn a_node_without_a_replica_serves_its_clients() -> Result<()> {
     let cluster = Cluster::start_with(4, LISTEN).await?;
     let nodes = addresses(&cluster)?;
     let mut publisher = Login::v5("p").connect(nodes[0]).await?;
     for (number, node) in nodes.iter().enumerate() {
         let (topic, group) = (format!("a/{number}"), format!("$share/g/b/{number}"));
-        let login = Login::v5(&format!("s{number}")).keeping();
+        let login = Login::v5(&format!("s{number}")).persistent();
         let mut session = login.connect(*node).await?;
         session.subscribe(&topic, 2).await?;
         session.subscribe(&group, 1).await?;
         publisher.publish(&Publish::new(&topic, "live").qos(2)).await?;
-        assert_eq!(session.take().await?.said(), "live");
+        assert_eq!(session.take().await?.payload_text(), "live");
         session.disconnect().await?;
         for payload in ["1", "2"] {
             publisher
@@ -172,17 +172,20 @@ async fn a_node_without_a_replica_is_as_good() -> Result<()> {
         let mut session = login.connect(*node).await?;
         ensure!(session.session_present, "no session at node {number}");
         assert_eq!(
-            [session.take().await?.said(), session.take().await?.said()],
+            [
+                session.take().await?.payload_text(),
+                session.take().await?.payload_text()
+            ],
             ["1", "2"]
         );
         let job = format!("b/{number}");
         publisher.publish(&Publish::new(&job, "job").qos(1)).await?;
-        assert_eq!(session.take().await?.said(), "job");
+        assert_eq!(session.take().await?.payload_text(), "job");
         let mut late = Login::v5("late").connect(*node).await?;
         late.subscribe(&topic, 1).await?;
-        assert_eq!(late.take().await?.said(), "2");
+        assert_eq!(late.take().await?.payload_text(), "2");
         late.publish(&Publish::new(&topic, "end").qos(1)).await?;
-        assert_eq!(session.take().await?.said(), "end");
+        assert_eq!(session.take().await?.payload_text(), "end");
     }
     Ok(())
 }

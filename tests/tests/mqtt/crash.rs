@@ -4,9 +4,9 @@ use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version};
 
 #[tokio::test]
-async fn sessions_keep_what_they_wait_for() -> Result<()> {
+async fn sessions_keep_their_unacked_and_queued_messages() -> Result<()> {
     let mut broker = Broker::start()?;
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let mut session = login.connect(broker.address()?).await?;
     session.subscribe("a", 2).await?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
@@ -15,9 +15,12 @@ async fn sessions_keep_what_they_wait_for() -> Result<()> {
             .publish(&Publish::new("a", number.to_string()).qos(1))
             .await?;
     }
-    let done = session.take().await?;
-    let open = session.message().await?;
-    ensure!((done.said(), open.said()) == ("0", "1"), "{done:?} {open:?}");
+    let acked = session.take().await?;
+    let unacked = session.message().await?;
+    ensure!(
+        (acked.payload_text(), unacked.payload_text()) == ("0", "1"),
+        "{acked:?} {unacked:?}"
+    );
     session.round_trip().await?;
     session.disconnect().await?;
     broker.until_away("s").await?;
@@ -25,20 +28,21 @@ async fn sessions_keep_what_they_wait_for() -> Result<()> {
     broker.crash()?;
     let mut session = login.connect(broker.address()?).await?;
     ensure!(session.session_present, "no session");
-    let again = session.take().await?;
+    let redelivered = session.take().await?;
     ensure!(
-        (again.said(), again.dup, again.packet_id) == ("1", true, open.packet_id),
-        "{again:?}"
+        (redelivered.payload_text(), redelivered.dup, redelivered.packet_id)
+            == ("1", true, unacked.packet_id),
+        "{redelivered:?}"
     );
     assert_eq!(session.take_until("3").await?, ["2"]);
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     publisher.publish(&Publish::new("a", "live").qos(1)).await?;
-    assert_eq!(session.take().await?.said(), "live");
+    assert_eq!(session.take().await?.payload_text(), "live");
     Ok(())
 }
 
 #[tokio::test]
-async fn retained_messages_stay_and_deleted_ones_stay_away() -> Result<()> {
+async fn retained_messages_and_their_deletions_survive() -> Result<()> {
     let mut broker = Broker::start()?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     for (topic, payload) in [("a/1", "old"), ("a/2", "x"), ("a/1", "new"), ("a/2", "")] {
@@ -57,7 +61,7 @@ async fn retained_messages_stay_and_deleted_ones_stay_away() -> Result<()> {
 #[tokio::test]
 async fn qos_2_stays_exactly_once() -> Result<()> {
     let mut broker = Broker::start()?;
-    let (from, to) = (Login::v5("p").keeping(), Login::v5("s").keeping());
+    let (from, to) = (Login::v5("p").persistent(), Login::v5("s").persistent());
     let mut subscriber = to.connect(broker.address()?).await?;
     subscriber.subscribe("a", 2).await?;
     let mut publisher = from.connect(broker.address()?).await?;
@@ -89,25 +93,29 @@ async fn qos_2_stays_exactly_once() -> Result<()> {
 
 /// Two clients with wills are connected when the broker crashes, and only one reconnects.
 #[tokio::test]
-async fn who_does_not_return_has_a_will() -> Result<()> {
+async fn a_will_is_published_if_its_client_does_not_reconnect() -> Result<()> {
     let mut broker = Broker::start()?;
-    let with_will = |name: &str| Login::v5(name).keeping().will(Publish::new("will", name).qos(1));
-    let watcher = Login::v5("watcher").keeping();
-    let mut sees = watcher.connect(broker.address()?).await?;
-    sees.subscribe("will", 1).await?;
-    let returns = with_will("returns").connect(broker.address()?).await?;
-    let stays_away = with_will("stays away").connect(broker.address()?).await?;
-    broker.crash()?;
-    let mut sees = watcher.connect(broker.address()?).await?;
-    let returned = with_will("returns").connect(broker.address()?).await?;
-    // Clients have 30 s to reconnect, which equals the timeout of `take`, so allow a second attempt.
-    let will = match sees.take().await {
-        Ok(will) => will,
-        Err(_) => sees.take().await?,
+    let with_will = |name: &str| {
+        Login::v5(name)
+            .persistent()
+            .will(Publish::new("will", name).qos(1))
     };
-    assert_eq!(will.said(), "stays away");
-    ensure!(sees.round_trip().await?.is_empty(), "another will");
-    drop((returns, stays_away, returned));
-    assert_eq!(sees.take().await?.said(), "returns");
+    let watcher = Login::v5("watcher").persistent();
+    let mut observer = watcher.connect(broker.address()?).await?;
+    observer.subscribe("will", 1).await?;
+    let reconnecting = with_will("returns").connect(broker.address()?).await?;
+    let absent = with_will("stays away").connect(broker.address()?).await?;
+    broker.crash()?;
+    let mut observer = watcher.connect(broker.address()?).await?;
+    let reconnected = with_will("returns").connect(broker.address()?).await?;
+    // Clients have 30 s to reconnect, which equals the timeout of `take`, so allow a second attempt.
+    let will = match observer.take().await {
+        Ok(will) => will,
+        Err(_) => observer.take().await?,
+    };
+    assert_eq!(will.payload_text(), "stays away");
+    ensure!(observer.round_trip().await?.is_empty(), "another will");
+    drop((reconnecting, absent, reconnected));
+    assert_eq!(observer.take().await?.payload_text(), "returns");
     Ok(())
 }

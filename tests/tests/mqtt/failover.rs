@@ -23,13 +23,13 @@ async fn start_with(config: &str) -> Result<(Cluster, [usize; 3])> {
     }
     let info = Api::open(cluster.node(0))
         .await?
-        .done("STREAM.INFO.$MQTT_msgs", &json!({}))
+        .call_ok("STREAM.INFO.$MQTT_msgs", &json!({}))
         .await?;
-    let leads = |number: &usize| {
+    let is_leader = |number: &usize| {
         watch::json(cluster.node(*number), "/varz")
             .is_ok_and(|varz| varz["server_name"] == info["cluster"]["leader"])
     };
-    let leader = (0..3).find(leads).context("no leader")?;
+    let leader = (0..3).find(is_leader).context("no leader")?;
     Ok((cluster, [0, 1, 2].map(|offset| (leader + offset) % 3)))
 }
 
@@ -95,7 +95,7 @@ async fn a_paused_node_is_fenced_and_its_shared_members_recover() -> Result<()> 
     panel.subscribe("state/+", 0).await?;
     let seen = panel.round_trip().await?;
     ensure!(
-        seen.len() == 4 && seen.iter().all(|message| message.said() == "online"),
+        seen.len() == 4 && seen.iter().all(|message| message.payload_text() == "online"),
         "{seen:?}"
     );
     Ok(())
@@ -115,7 +115,7 @@ async fn a_clean_session_is_taken_over_and_fenced_from_another_node() -> Result<
         prober.publish(&Publish::new("probe", "").qos(1)).await?;
     }
     let mut second = login.connect(nodes[paused]).await?;
-    assert_eq!(first.end().await?, Some(0x8E));
+    assert_eq!(first.await_close().await?, Some(0x8E));
 
     cluster.node(paused).pause()?;
     second.publish(&Publish::new("state", "stale").retained()).await?;
@@ -136,7 +136,7 @@ async fn a_clean_session_is_taken_over_and_fenced_from_another_node() -> Result<
         .publish(&Publish::new("barrier", "x").qos(1).retained())
         .await?;
     reader.subscribe("state", 1).await?;
-    assert_eq!(reader.take().await?.said(), "online");
+    assert_eq!(reader.take().await?.payload_text(), "online");
     Ok(())
 }
 
@@ -170,7 +170,7 @@ async fn pipelined_messages_stay_in_order_when_the_leader_fails() -> Result<()> 
     }
     let mut highest = 0;
     while highest < COUNT {
-        let number: u16 = reader.take().await?.said().parse()?;
+        let number: u16 = reader.take().await?.payload_text().parse()?;
         ensure!(number <= highest + 1, "{number} follows {highest}");
         highest = highest.max(number);
     }
@@ -184,7 +184,7 @@ async fn a_clean_session_is_taken_over_and_fenced_while_the_store_is_full() -> R
         "accounts { A { jetstream { max_file: 1 }, users: [{user: u, password: p}] } }\nno_auth_user: u";
     let (cluster, [leader, paused, _]) = start_with(&format!("{LISTEN}\n{account}")).await?;
     let nodes = addresses(&cluster)?;
-    assert_eq!(Login::v5("kept").keeping().refused(nodes[leader]).await?, 0x97);
+    assert_eq!(Login::v5("kept").persistent().refused(nodes[leader]).await?, 0x97);
     let login = Login::v5("d").keep_alive(0);
     let mut first = login.connect(nodes[leader]).await?;
     first.subscribe("probe", 0).await?;
@@ -195,7 +195,7 @@ async fn a_clean_session_is_taken_over_and_fenced_while_the_store_is_full() -> R
     })
     .await?;
     let _second = login.connect(nodes[paused]).await?;
-    assert_eq!(first.end().await?, Some(0x8E));
+    assert_eq!(first.await_close().await?, Some(0x8E));
 
     cluster.node(paused).pause()?;
     let _third = until("the session is taken over", async || {
@@ -206,7 +206,7 @@ async fn a_clean_session_is_taken_over_and_fenced_while_the_store_is_full() -> R
         let last = json!({"last_by_subj": "$MQTT.rmsgs.$MQTT.fence.*"});
         Api::open(cluster.node(leader))
             .await?
-            .done("STREAM.MSG.GET.$MQTT_rmsgs", &last)
+            .call_ok("STREAM.MSG.GET.$MQTT_rmsgs", &last)
             .await
             .map(Some)
     })

@@ -4,9 +4,9 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, frame, id};
 
 #[tokio::test]
-async fn a_client_gets_no_more_at_once_than_it_wants() -> Result<()> {
+async fn the_broker_honors_the_clients_receive_maximum() -> Result<()> {
     let broker = Broker::start()?;
-    let login = Login::v5("s").keeping().with(id::RECEIVE_MAXIMUM, 2_u32);
+    let login = Login::v5("s").persistent().with(id::RECEIVE_MAXIMUM, 2_u32);
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     let mut session = login.connect(broker.address()?).await?;
     session.subscribe("a", 2).await?;
@@ -16,15 +16,15 @@ async fn a_client_gets_no_more_at_once_than_it_wants() -> Result<()> {
             let message = Publish::new("a", number.to_string()).qos(1 + number % 2);
             publisher.publish(&message).await?;
         }
-        let mut open = Vec::from([session.message().await?, session.message().await?]);
+        let mut in_flight = Vec::from([session.message().await?, session.message().await?]);
         for number in 0..8_u8 {
             let early = session.round_trip().await?;
             ensure!(early.is_empty(), "too many: {early:?}");
-            let oldest = open.remove(0);
-            ensure!(oldest.said() == number.to_string(), "{oldest:?}");
+            let oldest = in_flight.remove(0);
+            ensure!(oldest.payload_text() == number.to_string(), "{oldest:?}");
             session.acknowledge(&oldest).await?;
             if number < 6 {
-                open.push(session.message().await?);
+                in_flight.push(session.message().await?);
             }
         }
         session.disconnect().await?;
@@ -34,10 +34,13 @@ async fn a_client_gets_no_more_at_once_than_it_wants() -> Result<()> {
 }
 
 #[tokio::test]
-async fn who_sends_more_at_once_than_the_broker_wants_is_cut() -> Result<()> {
+async fn exceeding_the_brokers_receive_maximum_disconnects() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
-    let limit = client.granted.number(id::RECEIVE_MAXIMUM).unwrap_or(65_535);
+    let limit = client
+        .connack_properties
+        .number(id::RECEIVE_MAXIMUM)
+        .unwrap_or(65_535);
     // A client cannot exceed this limit, because there are only 65,535 packet IDs.
     if limit == 65_535 {
         return Ok(());
@@ -49,19 +52,19 @@ async fn who_sends_more_at_once_than_the_broker_wants_is_cut() -> Result<()> {
         };
         client.send(message.encode(Version::V5)).await?;
     }
-    assert_eq!(client.end().await?, Some(0x93));
+    assert_eq!(client.await_close().await?, Some(0x93));
     Ok(())
 }
 
 #[tokio::test]
-async fn no_packet_is_larger_than_the_client_wants() -> Result<()> {
+async fn the_broker_honors_the_clients_maximum_packet_size() -> Result<()> {
     let broker = Broker::start()?;
-    let login = Login::v5("s").keeping().with(id::MAXIMUM_PACKET_SIZE, 100_u32);
+    let login = Login::v5("s").persistent().with(id::MAXIMUM_PACKET_SIZE, 100_u32);
     let mut session = login.connect(broker.address()?).await?;
     session.subscribe("a", 1).await?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     for qos in 0..2 {
-        for size in [fitting(qos) + 1, fitting(qos)] {
+        for size in [max_payload_size(qos) + 1, max_payload_size(qos)] {
             let message = Publish::new("a", vec![b'x'; size]).qos(qos);
             publisher.publish(&message).await?;
         }
@@ -69,17 +72,17 @@ async fn no_packet_is_larger_than_the_client_wants() -> Result<()> {
         assert_eq!(got.encode(Version::V5).len(), 100);
     }
     session.disconnect().await?;
-    for size in [fitting(1) + 1, fitting(1)] {
+    for size in [max_payload_size(1) + 1, max_payload_size(1)] {
         let message = Publish::new("a", vec![b'x'; size]).qos(1);
         publisher.publish(&message).await?;
     }
     let mut session = login.connect(broker.address()?).await?;
-    assert_eq!(session.take().await?.payload.len(), fitting(1));
+    assert_eq!(session.take().await?.payload.len(), max_payload_size(1));
     Ok(())
 }
 
 /// Returns the payload size that makes a PUBLISH on topic `a` exactly 100 bytes long.
-fn fitting(qos: u8) -> usize {
+fn max_payload_size(qos: u8) -> usize {
     100 - Publish::new("a", "").qos(qos).encode(Version::V5).len()
 }
 
@@ -87,49 +90,49 @@ fn fitting(qos: u8) -> usize {
 async fn a_packet_that_is_too_large_for_the_broker_ends_the_connection() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
-    let Some(limit) = client.granted.number(id::MAXIMUM_PACKET_SIZE) else {
+    let Some(limit) = client.connack_properties.number(id::MAXIMUM_PACKET_SIZE) else {
         return Ok(());
     };
     // The length in the fixed header is enough for the broker to reject the packet.
     let too_large = frame(0x30, &vec![0; limit as usize]);
     client.send(&too_large[..5]).await?;
-    assert_eq!(client.end().await?, Some(0x95));
+    assert_eq!(client.await_close().await?, Some(0x95));
     Ok(())
 }
 
 #[tokio::test]
-async fn a_client_may_give_topics_numbers() -> Result<()> {
+async fn client_topic_aliases_are_resolved_and_validated() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
-    let most = client.granted.number(id::TOPIC_ALIAS_MAXIMUM);
-    let most = most.context("the broker takes no aliases")?;
+    let max_alias = client.connack_properties.number(id::TOPIC_ALIAS_MAXIMUM);
+    let max_alias = max_alias.context("the broker takes no aliases")?;
     client.subscribe("#", 1).await?;
-    for (topic, alias, wanted) in [
+    for (topic, alias, expected) in [
         ("a/b", 1, "a/b"),
         ("", 1, "a/b"),
-        ("c", most, "c"),
+        ("c", max_alias, "c"),
         ("", 1, "a/b"),
         ("d", 1, "d"),
         ("", 1, "d"),
-        ("", most, "c"),
+        ("", max_alias, "c"),
     ] {
         let message = Publish::new(topic, "x").qos(1);
         client.publish(&message.with(id::TOPIC_ALIAS, alias)).await?;
         let got = client.take().await?;
-        assert_eq!(got.topic, wanted);
+        assert_eq!(got.topic, expected);
         ensure!(got.properties.number(id::TOPIC_ALIAS).is_none(), "nobody asked");
     }
     // Alias 0 is always invalid, and the specification allows three reason codes for it.
-    let wrong: [(&str, u32, &[u8]); 3] = [
+    let invalid: [(&str, u32, &[u8]); 3] = [
         ("a", 0, &[0x81, 0x82, 0x94]),
-        ("a", most + 1, &[0x94]),
+        ("a", max_alias + 1, &[0x94]),
         ("", 5, &[0x82]),
     ];
-    for (topic, alias, reasons) in wrong {
+    for (topic, alias, reasons) in invalid {
         let mut client = Login::v5("other").connect(broker.address()?).await?;
         let message = Publish::new(topic, "x").with(id::TOPIC_ALIAS, alias);
         client.publish(&message).await?;
-        let reason = client.end().await?;
+        let reason = client.await_close().await?;
         ensure!(
             reason.is_some_and(|reason| reasons.contains(&reason)),
             "{topic:?} {alias}: {reason:?}"
@@ -140,7 +143,7 @@ async fn a_client_may_give_topics_numbers() -> Result<()> {
 
 /// The broker need not assign topic aliases, but any that it uses must be in range and resolve correctly.
 #[tokio::test]
-async fn aliases_of_the_broker_lead_to_the_right_topic() -> Result<()> {
+async fn broker_topic_aliases_resolve_to_the_right_topic() -> Result<()> {
     let broker = Broker::start()?;
     let login = Login::v5("c").with(id::TOPIC_ALIAS_MAXIMUM, 3_u32);
     let mut client = login.connect(broker.address()?).await?;
@@ -149,7 +152,7 @@ async fn aliases_of_the_broker_lead_to_the_right_topic() -> Result<()> {
         let topic = format!("topic/{}", number * number % 11);
         client.publish(&Publish::new(&topic, &topic).qos(1)).await?;
         let got = client.take().await?;
-        ensure!(got.topic == got.said(), "{got:?}");
+        ensure!(got.topic == got.payload_text(), "{got:?}");
         let alias = got.properties.number(id::TOPIC_ALIAS);
         ensure!(alias.is_none_or(|alias| (1..=3).contains(&alias)), "{got:?}");
     }
@@ -159,10 +162,10 @@ async fn aliases_of_the_broker_lead_to_the_right_topic() -> Result<()> {
 /// The burst exceeds the 4,096 publishes that a connection can have in flight. MQTT 3.1.1 has no Receive Maximum to announce
 /// that limit.
 #[tokio::test]
-async fn the_end_of_a_burst_is_acknowledged_although_nothing_follows() -> Result<()> {
+async fn a_burst_is_fully_acknowledged_without_further_input() -> Result<()> {
     const BURST: u16 = 4_200;
     let broker = Broker::start()?;
-    let mut session = Login::v5("s").keeping().connect(broker.address()?).await?;
+    let mut session = Login::v5("s").persistent().connect(broker.address()?).await?;
     session.subscribe("a", 1).await?;
     session.disconnect().await?;
     let mut client = Login::new(Version::V3_1_1, "p")

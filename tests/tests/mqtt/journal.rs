@@ -32,7 +32,7 @@ async fn subscribe_to_odd(client: &mut Wire) -> Result<()> {
 
 async fn expect_odd(client: &mut Wire) -> Result<()> {
     for number in (1..COUNT).step_by(2) {
-        assert_eq!(client.take().await?.said(), number.to_string());
+        assert_eq!(client.take().await?.payload_text(), number.to_string());
     }
     Ok(())
 }
@@ -49,12 +49,12 @@ async fn publish_all(client: &mut Wire) -> Result<()> {
 #[tokio::test]
 async fn a_subscription_writes_a_bounded_amount() -> Result<()> {
     let broker = Broker::start()?;
-    let mut client = Login::v5("p").keeping().connect(broker.address()?).await?;
+    let mut client = Login::v5("p").persistent().connect(broker.address()?).await?;
     let mut api = Api::open(&broker.server).await?;
     for number in 0..COUNT {
         client.subscribe(&topic(number), 1).await?;
         let row = api
-            .done(
+            .call_ok(
                 "STREAM.MSG.GET.$MQTT_sess",
                 &json!({"last_by_subj": "$MQTT.sess.p"}),
             )
@@ -70,7 +70,7 @@ async fn a_subscription_writes_a_bounded_amount() -> Result<()> {
 #[tokio::test]
 async fn a_journal_survives_a_crash_and_is_removed_after_its_connection() -> Result<()> {
     let mut broker = Broker::start()?;
-    let login = Login::v5("p.1").keeping();
+    let login = Login::v5("p.1").persistent();
     let mut client = login.connect(broker.address()?).await?;
     subscribe_to_odd(&mut client).await?;
     broker.crash()?;
@@ -85,7 +85,7 @@ async fn a_journal_survives_a_crash_and_is_removed_after_its_connection() -> Res
     until("the journals are removed", async || {
         let mut api = Api::open(&broker.server).await?;
         let info = api
-            .done(
+            .call_ok(
                 "STREAM.INFO.$MQTT_sess",
                 &json!({"subjects_filter": "$MQTT.sess.journal.>"}),
             )
@@ -104,7 +104,7 @@ async fn a_journal_survives_a_crash_and_is_removed_after_its_connection() -> Res
 async fn another_node_resumes_from_the_journal() -> Result<()> {
     let mut cluster = Cluster::start_with(3, LISTEN).await?;
     let nodes = addresses(&cluster)?;
-    let login = Login::v5("p").keeping();
+    let login = Login::v5("p").persistent();
     let mut client = login.connect(nodes[0]).await?;
     subscribe_to_odd(&mut client).await?;
     cluster.kill(0)?;

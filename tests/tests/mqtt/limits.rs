@@ -37,7 +37,7 @@ async fn oversized_messages_and_wills_are_refused() -> Result<()> {
         client
             .send([fits.encode(Version::V5), message.encode(Version::V5)].concat())
             .await?;
-        assert_eq!(client.end().await?, Some(TOO_LARGE));
+        assert_eq!(client.await_close().await?, Some(TOO_LARGE));
         assert_eq!(
             login("w").will(message).refused(broker.address()?).await?,
             TOO_LARGE
@@ -66,7 +66,7 @@ async fn a_lowered_connection_limit_closes_only_the_surplus() -> Result<()> {
 #[tokio::test]
 async fn a_session_survives_the_subscription_limit() -> Result<()> {
     let broker = Broker::start_with(&account("max_subscriptions: 1"))?;
-    let session = login("c").keeping();
+    let session = login("c").persistent();
     let mut client = session.connect(broker.address()?).await?;
     assert_eq!(client.subscribe("$share/g/a", 1).await?, QUOTA_EXCEEDED);
     assert_eq!(client.subscribe("a", 1).await?, 1);
@@ -77,7 +77,12 @@ async fn a_session_survives_the_subscription_limit() -> Result<()> {
     assert_eq!(session.refused(broker.address()?).await?, QUOTA_EXCEEDED);
     other.unsubscribe("b").await?;
     assert_eq!(
-        session.connect(broker.address()?).await?.take().await?.said(),
+        session
+            .connect(broker.address()?)
+            .await?
+            .take()
+            .await?
+            .payload_text(),
         "kept"
     );
     Ok(())
@@ -89,8 +94,14 @@ async fn an_account_without_streams_gets_qos_0() -> Result<()> {
     let mut client = login("c").connect(broker.address()?).await?;
     assert_eq!(client.subscribe("a", 2).await?, 0);
     let will = Publish::new("a", "will").with(id::WILL_DELAY, 600);
-    drop(login("w").keeping().will(will).connect(broker.address()?).await?);
-    assert_eq!(client.take().await?.said(), "will");
+    drop(
+        login("w")
+            .persistent()
+            .will(will)
+            .connect(broker.address()?)
+            .await?,
+    );
+    assert_eq!(client.take().await?.payload_text(), "will");
     Ok(())
 }
 
@@ -114,7 +125,7 @@ async fn filters_are_bounded_in_number_and_size() -> Result<()> {
     client
         .send(subscribe((0..200_000).map(|_| "#".to_owned())))
         .await?;
-    assert_eq!(client.end().await?, Some(QUOTA_EXCEEDED));
+    assert_eq!(client.await_close().await?, Some(QUOTA_EXCEEDED));
     Ok(())
 }
 

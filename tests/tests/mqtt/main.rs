@@ -1,11 +1,11 @@
 //! MQTT 3.1, 3.1.1 and 5.0: real clients, and each rule of the protocol packet by packet.
 
-mod acknowledged;
 mod bursts;
 mod clients;
 mod cluster;
 mod connect;
 mod crash;
+mod durability;
 mod failover;
 mod flow;
 mod imported_users;

@@ -8,15 +8,15 @@ const PROTOCOL_ERROR: u8 = 0x82;
 const INVALID_FILTER: u8 = 0x8F;
 const INVALID_TOPIC: u8 = 0x90;
 /// Accepted reason codes for cases where the specification names none, or where other brokers consistently use the other one.
-const EITHER: &[u8] = &[MALFORMED, PROTOCOL_ERROR];
+const MALFORMED_OR_PROTOCOL_ERROR: &[u8] = &[MALFORMED, PROTOCOL_ERROR];
 
 /// Encodes an MQTT 5 SUBSCRIBE (`kind` 8) or UNSUBSCRIBE (10) with packet ID 1 and no properties.
-fn ask(kind: u8, rest: &[u8]) -> Vec<u8> {
+fn subscription_packet(kind: u8, rest: &[u8]) -> Vec<u8> {
     frame(kind << 4 | 2, &[&[0, 1, 0], rest].concat())
 }
 
 fn subscribe(filter: impl AsRef<[u8]>, options: u8) -> Vec<u8> {
-    ask(8, &[text(filter), vec![options]].concat())
+    subscription_packet(8, &[text(filter), vec![options]].concat())
 }
 
 /// Encodes an MQTT 5 PUBLISH with `flags`, and the raw bytes `rest` after the topic.
@@ -24,13 +24,13 @@ fn publish(flags: u8, topic: impl AsRef<[u8]>, rest: &[u8]) -> Vec<u8> {
     frame(0x30 | flags, &[&text(topic), rest].concat())
 }
 
-fn packets() -> Vec<(&'static str, Vec<u8>, &'static [u8])> {
+fn invalid_packets() -> Vec<(&'static str, Vec<u8>, &'static [u8])> {
     let login = Login::v5("again").encode();
     vec![
         ("a second CONNECT", login, &[PROTOCOL_ERROR]),
-        ("packet type 0", vec![0, 0], EITHER),
-        ("a CONNACK", vec![0x20, 3, 0, 0, 0], EITHER),
-        ("a PINGRESP", vec![0xD0, 0], EITHER),
+        ("packet type 0", vec![0, 0], MALFORMED_OR_PROTOCOL_ERROR),
+        ("a CONNACK", vec![0x20, 3, 0, 0, 0], MALFORMED_OR_PROTOCOL_ERROR),
+        ("a PINGRESP", vec![0xD0, 0], MALFORMED_OR_PROTOCOL_ERROR),
         ("AUTH without a method", vec![0xF0, 2, 0x18, 0], &[PROTOCOL_ERROR]),
         (
             "a length of five bytes",
@@ -45,16 +45,24 @@ fn packets() -> Vec<(&'static str, Vec<u8>, &'static [u8])> {
             frame(0x80, &[0, 1, 0, 0, 1, b'a', 0]),
             &[MALFORMED],
         ),
-        ("SUBSCRIBE without a filter", ask(8, &[]), EITHER),
+        (
+            "SUBSCRIBE without a filter",
+            subscription_packet(8, &[]),
+            MALFORMED_OR_PROTOCOL_ERROR,
+        ),
         (
             "SUBSCRIBE with packet id 0",
             frame(0x82, &[0, 0, 0, 0, 1, b'a', 0]),
-            EITHER,
+            MALFORMED_OR_PROTOCOL_ERROR,
         ),
-        ("a filter without options", ask(8, &text("a")), &[MALFORMED]),
+        (
+            "a filter without options",
+            subscription_packet(8, &text("a")),
+            &[MALFORMED],
+        ),
         (
             "a filter that ends too early",
-            ask(8, &[0, 9, b'a', 0]),
+            subscription_packet(8, &[0, 9, b'a', 0]),
             &[MALFORMED],
         ),
         ("a filter of no UTF-8", subscribe([0xC3, 0x28], 0), &[MALFORMED]),
@@ -64,25 +72,41 @@ fn packets() -> Vec<(&'static str, Vec<u8>, &'static [u8])> {
             subscribe([0xED, 0xA0, 0x80], 0),
             &[MALFORMED],
         ),
-        ("QoS 3 in options", subscribe("a", 3), EITHER),
-        ("retain handling 3", subscribe("a", 3 << 4), EITHER),
+        ("QoS 3 in options", subscribe("a", 3), MALFORMED_OR_PROTOCOL_ERROR),
+        (
+            "retain handling 3",
+            subscribe("a", 3 << 4),
+            MALFORMED_OR_PROTOCOL_ERROR,
+        ),
         ("reserved options", subscribe("a", 0x40), &[MALFORMED]),
         (
             "no local on a shared subscription",
             subscribe("$share/g/a", 4),
             &[PROTOCOL_ERROR],
         ),
-        ("UNSUBSCRIBE without a filter", ask(10, &[]), EITHER),
+        (
+            "UNSUBSCRIBE without a filter",
+            subscription_packet(10, &[]),
+            MALFORMED_OR_PROTOCOL_ERROR,
+        ),
         ("QoS 3", publish(6, "a", &[0, 1, 0]), &[MALFORMED]),
-        ("DUP at QoS 0", publish(8, "a", &[0]), EITHER),
-        ("PUBLISH with packet id 0", publish(2, "a", &[0, 0, 0]), EITHER),
+        ("DUP at QoS 0", publish(8, "a", &[0]), MALFORMED_OR_PROTOCOL_ERROR),
+        (
+            "PUBLISH with packet id 0",
+            publish(2, "a", &[0, 0, 0]),
+            MALFORMED_OR_PROTOCOL_ERROR,
+        ),
         (
             "a topic of no UTF-8",
             publish(0, [b'a', 0xFF], &[0]),
             &[MALFORMED],
         ),
         ("a topic with U+0000", publish(0, "\0", &[0]), &[MALFORMED]),
-        ("no topic and no alias", publish(0, "", &[0]), EITHER),
+        (
+            "no topic and no alias",
+            publish(0, "", &[0]),
+            MALFORMED_OR_PROTOCOL_ERROR,
+        ),
         (
             "properties that end too early",
             publish(0, "a", &[9, 1]),
@@ -91,12 +115,12 @@ fn packets() -> Vec<(&'static str, Vec<u8>, &'static [u8])> {
         (
             "a property that does not exist",
             publish(0, "a", &[2, 0x7F, 0]),
-            EITHER,
+            MALFORMED_OR_PROTOCOL_ERROR,
         ),
         (
             "a property of another packet",
             publish(0, "a", &[3, 0x21, 0, 1]),
-            EITHER,
+            MALFORMED_OR_PROTOCOL_ERROR,
         ),
         (
             "a property twice",
@@ -133,25 +157,25 @@ fn packets() -> Vec<(&'static str, Vec<u8>, &'static [u8])> {
 }
 
 #[tokio::test]
-async fn each_ends_its_connection_with_its_reason() -> Result<()> {
+async fn each_invalid_packet_disconnects_with_its_reason_code() -> Result<()> {
     let broker = Broker::start()?;
-    let mut wrong = Vec::new();
-    for (what, bytes, allowed) in packets() {
+    let mut failures = Vec::new();
+    for (description, bytes, allowed) in invalid_packets() {
         let mut client = Login::v5("c").connect(broker.address()?).await?;
         client.send(bytes).await?;
-        match client.end().await {
+        match client.await_close().await {
             Ok(Some(reason)) if allowed.contains(&reason) => {}
-            other => wrong.push(format!("{what}: {other:02X?}, not {allowed:02X?}")),
+            other => failures.push(format!("{description}: {other:02X?}, not {allowed:02X?}")),
         }
     }
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Login::v5("c").connect(broker.address()?).await?;
     Ok(())
 }
 
 /// The broker may either refuse the filter in the SUBACK or disconnect.
 #[tokio::test]
-async fn filters_that_are_none_are_refused() -> Result<()> {
+async fn invalid_topic_filters_are_refused() -> Result<()> {
     let broker = Broker::start()?;
     for filter in [
         "",
@@ -180,7 +204,7 @@ async fn filters_that_are_none_are_refused() -> Result<()> {
 
 /// Versions before MQTT 5 have no DISCONNECT from the server, and so no reason code.
 #[tokio::test]
-async fn older_versions_are_closed_without_a_word() -> Result<()> {
+async fn older_versions_are_closed_without_a_disconnect_packet() -> Result<()> {
     let broker = Broker::start()?;
     for bytes in [
         Login::new(Version::V3_1_1, "again").encode(),
@@ -202,15 +226,15 @@ async fn older_versions_are_closed_without_a_word() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_does_not_begin_with_connect_is_closed() -> Result<()> {
+async fn a_connection_without_a_valid_connect_is_closed() -> Result<()> {
     let broker = Broker::start()?;
     let mut reserved_flag = Login::v5("c").encode();
     reserved_flag[9] |= 1;
-    let mut cut = Login::v5("c").encode();
-    cut[1] -= 1;
-    cut.pop();
+    let mut truncated = Login::v5("c").encode();
+    truncated[1] -= 1;
+    truncated.pop();
     let http = b"GET / HTTP/1.1\r\n\r\n".to_vec();
-    for bytes in [vec![0xC0, 0], http, reserved_flag, cut] {
+    for bytes in [vec![0xC0, 0], http, reserved_flag, truncated] {
         let mut wire = Wire::open(broker.address()?, Version::V5).await?;
         wire.send(&bytes).await?;
         // The broker may send a failing CONNACK or a DISCONNECT before it closes.
@@ -251,7 +275,7 @@ async fn packets_may_come_in_pieces_or_many_at_once() -> Result<()> {
 }
 
 #[tokio::test]
-async fn half_a_packet_is_no_packet() -> Result<()> {
+async fn an_incomplete_publish_is_not_delivered() -> Result<()> {
     let broker = Broker::start()?;
     let mut watcher = Login::v5("watcher").connect(broker.address()?).await?;
     watcher.subscribe("#", 1).await?;
@@ -260,6 +284,6 @@ async fn half_a_packet_is_no_packet() -> Result<()> {
     let message = Publish::new("a", "never whole").encode(Version::V5);
     client.send(&message[..message.len() - 1]).await?;
     drop(client);
-    assert_eq!(watcher.take().await?.said(), "gone");
+    assert_eq!(watcher.take().await?.payload_text(), "gone");
     Ok(())
 }

@@ -5,7 +5,7 @@ use mainstem_tests::mqtt::{Broker, Login, Publish, id};
 use mainstem_tests::wire::{Message, Wire};
 use tokio::net::TcpStream;
 
-async fn subscribed(broker: &Broker, subject: &str) -> Result<Wire<TcpStream>> {
+async fn nats_subscriber(broker: &Broker, subject: &str) -> Result<Wire<TcpStream>> {
     let mut nats = Wire::login(broker.server.nats_address()?, "").await?;
     nats.send(format!("SUB {subject} 1\r\n")).await?;
     nats.round_trip().await?;
@@ -13,9 +13,9 @@ async fn subscribed(broker: &Broker, subject: &str) -> Result<Wire<TcpStream>> {
 }
 
 #[tokio::test]
-async fn a_slash_is_a_dot() -> Result<()> {
+async fn topic_slashes_map_to_subject_dots() -> Result<()> {
     let broker = Broker::start()?;
-    let mut nats = subscribed(&broker, "home.*.heat").await?;
+    let mut nats = nats_subscriber(&broker, "home.*.heat").await?;
     let mut mqtt = Login::v5("c").connect(broker.address()?).await?;
     mqtt.subscribe("home/#", 1).await?;
     for qos in 0..3 {
@@ -36,7 +36,7 @@ async fn a_slash_is_a_dot() -> Result<()> {
         .await?;
     let got = mqtt.take().await?;
     assert_eq!(
-        (got.topic.as_str(), got.said(), got.qos),
+        (got.topic.as_str(), got.payload_text(), got.qos),
         ("home/door/heat", "old", 0)
     );
     assert_eq!(
@@ -47,9 +47,9 @@ async fn a_slash_is_a_dot() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_line_end_in_a_property_forges_no_header() -> Result<()> {
+async fn crlf_in_a_user_property_cannot_inject_a_header() -> Result<()> {
     let broker = Broker::start()?;
-    let mut nats = subscribed(&broker, "a").await?;
+    let mut nats = nats_subscriber(&broker, "a").await?;
     let mut mqtt = Login::v5("c").connect(broker.address()?).await?;
     mqtt.subscribe("a", 1).await?;
     let properties = [
@@ -74,7 +74,7 @@ async fn a_line_end_in_a_property_forges_no_header() -> Result<()> {
 }
 
 /// Returns the next message published by a client, skipping the broker's own `$` subjects.
-async fn said(nats: &mut Wire<TcpStream>) -> Result<Message> {
+async fn next_client_message(nats: &mut Wire<TcpStream>) -> Result<Message> {
     loop {
         let message = nats.message().await?;
         if !message.subject.starts_with('$') {
@@ -85,27 +85,27 @@ async fn said(nats: &mut Wire<TcpStream>) -> Result<Message> {
 
 /// Every topic maps to a subject that NATS clients can receive, and publishing to that subject maps back to the same topic.
 #[tokio::test]
-async fn odd_topics_go_to_nats_and_back() -> Result<()> {
+async fn unusual_topics_round_trip_through_nats() -> Result<()> {
     let broker = Broker::start()?;
-    let mut nats = subscribed(&broker, ">").await?;
+    let mut nats = nats_subscriber(&broker, ">").await?;
     let mut mqtt = Login::v5("c").connect(broker.address()?).await?;
     for topic in [
         "a b", "a.b", "*", "a/>", "/", "a//b", "/a", "a/", ".", "a\r\nb", "\t", "ä", "a%20b", "\\", "~",
     ] {
         mqtt.publish(&Publish::new(topic, topic)).await?;
-        let got = said(&mut nats).await?;
+        let got = next_client_message(&mut nats).await?;
         assert_eq!(got.payload, topic.as_bytes());
         mqtt.subscribe(topic, 0).await?;
         nats.publish(&got.subject, "back").await?;
         let back = mqtt.take().await?;
         assert_eq!(
-            (back.topic.as_str(), back.said()),
+            (back.topic.as_str(), back.payload_text()),
             (topic, "back"),
             "{}",
             got.subject
         );
         mqtt.unsubscribe(topic).await?;
-        assert_eq!(said(&mut nats).await?.payload, b"back");
+        assert_eq!(next_client_message(&mut nats).await?.payload, b"back");
     }
     Ok(())
 }
@@ -113,17 +113,17 @@ async fn odd_topics_go_to_nats_and_back() -> Result<()> {
 #[tokio::test]
 async fn a_nats_service_answers_an_mqtt_client() -> Result<()> {
     let broker = Broker::start()?;
-    let mut service = subscribed(&broker, "ask.time").await?;
+    let mut service = nats_subscriber(&broker, "ask.time").await?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     client.subscribe("answers/c", 1).await?;
-    let question = Publish::new("ask/time", "?").qos(1);
+    let request = Publish::new("ask/time", "?").qos(1);
     client
-        .publish(&question.with(id::RESPONSE_TOPIC, "answers/c"))
+        .publish(&request.with(id::RESPONSE_TOPIC, "answers/c"))
         .await?;
-    let asked = service.message().await?;
-    assert_eq!(asked.reply, "answers.c");
-    service.publish(&asked.reply, "noon").await?;
-    assert_eq!(client.take().await?.said(), "noon");
+    let received = service.message().await?;
+    assert_eq!(received.reply, "answers.c");
+    service.publish(&received.reply, "noon").await?;
+    assert_eq!(client.take().await?.payload_text(), "noon");
     Ok(())
 }
 
@@ -132,18 +132,18 @@ async fn an_mqtt_service_answers_a_nats_client() -> Result<()> {
     let broker = Broker::start()?;
     let mut service = Login::v5("service").connect(broker.address()?).await?;
     service.subscribe("ask/time", 1).await?;
-    let mut client = subscribed(&broker, "_INBOX.x.*").await?;
+    let mut client = nats_subscriber(&broker, "_INBOX.x.*").await?;
     client.send("PUB ask.time _INBOX.x.1 1\r\n?\r\n").await?;
-    let asked = service.take().await?;
-    let to = asked
+    let received = service.take().await?;
+    let to = received
         .properties
         .bytes(id::RESPONSE_TOPIC)
         .context("a response topic")?;
     let to = std::str::from_utf8(to)?;
     service.publish(&Publish::new(to, "noon").qos(1)).await?;
-    let answer = client.message().await?;
+    let response = client.message().await?;
     assert_eq!(
-        (answer.subject.as_str(), &answer.payload[..]),
+        (response.subject.as_str(), &response.payload[..]),
         ("_INBOX.x.1", &b"noon"[..])
     );
     Ok(())
@@ -153,7 +153,7 @@ async fn an_mqtt_service_answers_a_nats_client() -> Result<()> {
 #[tokio::test]
 async fn a_nats_client_gets_no_subject_that_is_too_long_for_it() -> Result<()> {
     let broker = Broker::start()?;
-    let mut nats = subscribed(&broker, "long.*").await?;
+    let mut nats = nats_subscriber(&broker, "long.*").await?;
     let mut mqtt = Login::v5("c").connect(broker.address()?).await?;
     mqtt.subscribe("long/+", 1).await?;
     for length in [5_000, 500] {

@@ -15,10 +15,7 @@ fn config(permissions: &str) -> String {
 }
 
 fn write_config(broker: &Broker, yaml: &str) -> Result<()> {
-    Ok(std::fs::write(
-        broker.server.folder().join("mainstem.yaml"),
-        yaml,
-    )?)
+    Ok(std::fs::write(broker.server.dir().join("mainstem.yaml"), yaml)?)
 }
 
 /// Reloads the configuration. Works only once per broker process, because a second call would match the first one's log line.
@@ -49,7 +46,7 @@ async fn publish(client: &mut Wire, qos: u8, topics: &[&str]) -> Result<()> {
 async fn a_resumed_session_skips_denied_messages_permanently() -> Result<()> {
     for qos in [1, 2] {
         let mut broker = Broker::start_with(&config(""))?;
-        let login = guest("c").keeping().with(id::RECEIVE_MAXIMUM, 1);
+        let login = guest("c").persistent().with(id::RECEIVE_MAXIMUM, 1);
         let mut client = login.connect(broker.address()?).await?;
         client.subscribe("a/#", qos).await?;
         publish(
@@ -67,14 +64,19 @@ async fn a_resumed_session_skips_denied_messages_permanently() -> Result<()> {
             client.expect_ack(6, in_flight.packet_id).await?;
             client.ack(7, in_flight.packet_id).await?;
         }
-        assert_eq!(client.take().await?.said(), "a/open");
+        assert_eq!(client.take().await?.payload_text(), "a/open");
         client.disconnect().await?;
         broker.until_away("c").await?;
         write_config(&broker, &config(""))?;
         broker.crash()?;
         publish(&mut admin(&broker).await?, qos, &["a/end"]).await?;
         assert_eq!(
-            login.connect(broker.address()?).await?.take().await?.said(),
+            login
+                .connect(broker.address()?)
+                .await?
+                .take()
+                .await?
+                .payload_text(),
             "a/end"
         );
     }
@@ -112,21 +114,21 @@ async fn revoked_members_leave_all_messages_to_the_others() -> Result<()> {
     let broker = Broker::start_with(&config(""))?;
     let mut member = admin(&broker).await?;
     let mut online = guest("online").connect(broker.address()?).await?;
-    let mut offline = guest("offline").keeping().connect(broker.address()?).await?;
+    let mut offline = guest("offline").persistent().connect(broker.address()?).await?;
     for client in [&mut online, &mut offline, &mut member] {
         assert_eq!(client.subscribe(SHARE, 1).await?, 1);
     }
     online.subscribe("a/+", 1).await?;
     offline.disconnect().await?;
     reload(&broker, &config(DENY_SECRET))?;
-    let mut resumed = guest("offline").keeping().connect(broker.address()?).await?;
+    let mut resumed = guest("offline").persistent().connect(broker.address()?).await?;
     assert_eq!(resumed.subscribe(SHARE, 1).await?, 0x80);
     for topic in ["a/secret", "a/secret", "a/secret", "a/open"] {
         publish(&mut member, 1, &[topic]).await?;
-        assert_eq!(member.take().await?.said(), topic);
+        assert_eq!(member.take().await?.payload_text(), topic);
     }
     // The plain subscription with the same filter stays.
-    assert_eq!(online.take().await?.said(), "a/open");
+    assert_eq!(online.take().await?.payload_text(), "a/open");
     assert_eq!(resumed.round_trip().await?, []);
     Ok(())
 }
@@ -140,10 +142,10 @@ async fn shares_follow_queue_group_rules() -> Result<()> {
     }
     let mut admin = admin(&broker).await?;
     publish(&mut admin, 1, &["a", "a/open"]).await?;
-    assert_eq!(client.take().await?.said(), "a/open");
+    assert_eq!(client.take().await?.payload_text(), "a/open");
     // `a.>` does not allow `a`, which waits for a member that may receive it.
     admin.subscribe("$share/g/a/#", 1).await?;
-    assert_eq!(admin.take().await?.said(), "a");
+    assert_eq!(admin.take().await?.payload_text(), "a");
     Ok(())
 }
 
@@ -156,14 +158,14 @@ async fn a_shared_wildcard_skips_dollar_topics() -> Result<()> {
         .await?;
     assert_eq!(client.subscribe("$share/g/#", 1).await?, 1);
     publish(&mut admin(&broker).await?, 1, &["$secret/a", "$other/a", "open"]).await?;
-    assert_eq!(client.take().await?.said(), "open");
+    assert_eq!(client.take().await?.payload_text(), "open");
     Ok(())
 }
 
 #[tokio::test]
 async fn stored_wills_need_their_owners_current_rights() -> Result<()> {
     let mut broker = Broker::start_with(&(config("") + "    - {name: gone, password: p}\n"))?;
-    let watcher = Login::v5("watcher").keeping().user("admin", "p");
+    let watcher = Login::v5("watcher").persistent().user("admin", "p");
     watcher
         .connect(broker.address()?)
         .await?
@@ -180,7 +182,7 @@ async fn stored_wills_need_their_owners_current_rights() -> Result<()> {
             .with(id::WILL_DELAY, delay_s);
         clients.push(
             Login::v5(name)
-                .keeping()
+                .persistent()
                 .user(user, "p")
                 .will(will)
                 .connect(broker.address()?)
@@ -191,7 +193,12 @@ async fn stored_wills_need_their_owners_current_rights() -> Result<()> {
     write_config(&broker, &(users + "mqtt: {return_grace: 3s}"))?;
     broker.crash()?;
     assert_eq!(
-        watcher.connect(broker.address()?).await?.take().await?.said(),
+        watcher
+            .connect(broker.address()?)
+            .await?
+            .take()
+            .await?
+            .payload_text(),
         "last.one"
     );
     Ok(())
@@ -241,7 +248,7 @@ async fn a_subject_without_a_topic_is_not_delivered() -> Result<()> {
 }
 
 #[tokio::test]
-async fn operator_requests_reach_nothing_that_is_denied() -> Result<()> {
+async fn operator_requests_respect_deny_rules() -> Result<()> {
     let broker = Broker::start_with(&config(
         "subscribe: {deny: [a.secret]}, publish: {deny: [b.fixed]}",
     ))?;
@@ -264,7 +271,7 @@ async fn operator_requests_reach_nothing_that_is_denied() -> Result<()> {
         );
         if is_permitted {
             // The refused requests before it were not stored.
-            assert_eq!(admin.take().await?.said(), body);
+            assert_eq!(admin.take().await?.payload_text(), body);
         }
     }
     Ok(())

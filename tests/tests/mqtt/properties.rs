@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, id};
 
 #[tokio::test]
-async fn all_that_a_message_says_of_itself_arrives() -> Result<()> {
+async fn all_publish_properties_are_delivered() -> Result<()> {
     let broker = Broker::start()?;
     let message = Publish::new("a", "ä")
         .qos(1)
@@ -17,7 +17,7 @@ async fn all_that_a_message_says_of_itself_arrives() -> Result<()> {
         .with(id::USER_PROPERTY, ("a", "2: ä"))
         .with(id::USER_PROPERTY, ("b", ""))
         .with(id::USER_PROPERTY, ("", "1"));
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let mut session = login.connect(broker.address()?).await?;
     session.subscribe("a", 1).await?;
     session.disconnect().await?;
@@ -28,7 +28,7 @@ async fn all_that_a_message_says_of_itself_arrives() -> Result<()> {
     let mut session = login.connect(broker.address()?).await?;
     let mut late = Login::v5("late").connect(broker.address()?).await?;
     late.subscribe("a", 1).await?;
-    for (way, client) in [
+    for (path, client) in [
         ("live", &mut live),
         ("stored", &mut session),
         ("retained", &mut late),
@@ -39,16 +39,16 @@ async fn all_that_a_message_says_of_itself_arrives() -> Result<()> {
         for properties in [&mut got.properties.0, &mut wanted] {
             properties.sort_by_key(|(id, _)| *id);
         }
-        assert_eq!(got.properties.0, wanted, "{way}");
+        assert_eq!(got.properties.0, wanted, "{path}");
     }
     Ok(())
 }
 
 /// The retained message on `clock` serves as a timer: it expires after `short`, and the test polls until it is gone.
 #[tokio::test]
-async fn a_message_that_expired_does_not_reach_who_returns() -> Result<()> {
+async fn an_expired_message_is_not_delivered_on_reconnect() -> Result<()> {
     let broker = Broker::start()?;
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let mut session = login.connect(broker.address()?).await?;
     session.subscribe("a", 1).await?;
     session.disconnect().await?;
@@ -70,31 +70,32 @@ async fn a_message_that_expired_does_not_reach_who_returns() -> Result<()> {
     let got = session.take().await?;
     let left = got.properties.number(id::MESSAGE_EXPIRY);
     ensure!(
-        got.said() == "long" && left.is_some_and(|left| (1..100).contains(&left)),
+        got.payload_text() == "long" && left.is_some_and(|left| (1..100).contains(&left)),
         "{got:?}"
     );
     Ok(())
 }
 
 #[tokio::test]
-async fn a_request_gets_its_answer() -> Result<()> {
+async fn request_response_uses_response_topic_and_correlation_data() -> Result<()> {
     let broker = Broker::start()?;
     let mut service = Login::v5("service").connect(broker.address()?).await?;
     let mut client = Login::v5("client").connect(broker.address()?).await?;
     service.subscribe("ask", 1).await?;
     client.subscribe("answers/client", 1).await?;
-    let question = Publish::new("ask", "?")
+    let request = Publish::new("ask", "?")
         .qos(1)
         .with(id::RESPONSE_TOPIC, "answers/client")
         .with(id::CORRELATION_DATA, "17");
-    client.publish(&question).await?;
-    let asked = service.take().await?;
-    let part = |id| asked.properties.bytes(id).unwrap_or_default();
-    let to = std::str::from_utf8(part(id::RESPONSE_TOPIC))?;
-    let answer = Publish::new(to, "!").with(id::CORRELATION_DATA, part(id::CORRELATION_DATA));
-    service.publish(&answer).await?;
+    client.publish(&request).await?;
+    let received = service.take().await?;
+    let property = |id| received.properties.bytes(id).unwrap_or_default();
+    let response_topic = std::str::from_utf8(property(id::RESPONSE_TOPIC))?;
+    let response =
+        Publish::new(response_topic, "!").with(id::CORRELATION_DATA, property(id::CORRELATION_DATA));
+    service.publish(&response).await?;
     let got = client.take().await?;
-    assert_eq!(got.said(), "!");
+    assert_eq!(got.payload_text(), "!");
     assert_eq!(got.properties.bytes(id::CORRELATION_DATA), Some(&b"17"[..]));
     Ok(())
 }

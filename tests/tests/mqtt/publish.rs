@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version};
 
 #[tokio::test]
-async fn a_message_comes_unchanged_at_the_lower_qos() -> Result<()> {
+async fn a_message_is_delivered_unchanged_at_the_lower_qos() -> Result<()> {
     let broker = Broker::start()?;
     let payload: Vec<u8> = (0..=255).collect();
     for version in Version::ALL {
@@ -27,7 +27,7 @@ async fn a_message_comes_unchanged_at_the_lower_qos() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_flood_is_acknowledged_and_comes_in_order() -> Result<()> {
+async fn pipelined_publishes_are_acknowledged_and_delivered_in_order() -> Result<()> {
     const COUNT: u16 = 500;
     let broker = Broker::start()?;
     let address = broker.address()?;
@@ -55,7 +55,11 @@ async fn a_flood_is_acknowledged_and_comes_in_order() -> Result<()> {
         let read = async {
             for number in 1..=COUNT {
                 let got = subscriber.take().await?;
-                ensure!(got.said() == number.to_string(), "{} for {number}", got.said());
+                ensure!(
+                    got.payload_text() == number.to_string(),
+                    "{} for {number}",
+                    got.payload_text()
+                );
             }
             Ok(())
         };
@@ -65,7 +69,7 @@ async fn a_flood_is_acknowledged_and_comes_in_order() -> Result<()> {
 }
 
 #[tokio::test]
-async fn qos_2_that_is_sent_again_counts_once() -> Result<()> {
+async fn a_resent_qos_2_publish_is_delivered_once() -> Result<()> {
     let broker = Broker::start()?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     let mut subscriber = Login::v5("s").connect(broker.address()?).await?;
@@ -92,7 +96,7 @@ async fn qos_2_that_is_sent_again_counts_once() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_large_message_comes_whole() -> Result<()> {
+async fn a_large_message_is_delivered_intact() -> Result<()> {
     let broker = Broker::start()?;
     let payload: Vec<u8> = (0..200_000_u32).flat_map(u32::to_le_bytes).collect();
     let mut client = Login::v5("c").connect(broker.address()?).await?;

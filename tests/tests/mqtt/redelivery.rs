@@ -16,7 +16,7 @@ async fn retained_messages_continue_after_a_reconnect_or_crash() -> Result<()> {
     }
     for (qos, crashes) in [(1, false), (2, false), (1, true), (2, true)] {
         let login = Login::v5(&format!("{qos}{crashes}"))
-            .keeping()
+            .persistent()
             .with(id::RECEIVE_MAXIMUM, 2_u32);
         let mut session = login.connect(broker.address()?).await?;
         session.subscribe("+", qos).await?;
@@ -27,10 +27,10 @@ async fn retained_messages_continue_after_a_reconnect_or_crash() -> Result<()> {
         session = login.connect(broker.address()?).await?;
         for name in ["d", "c", "b", "a"] {
             let message = session.take().await?;
-            assert_eq!((message.said(), message.retain), (name, true));
+            assert_eq!((message.payload_text(), message.retain), (name, true));
         }
         session.publish(&Publish::new("end", "end").qos(1)).await?;
-        assert_eq!(session.take().await?.said(), "end");
+        assert_eq!(session.take().await?.payload_text(), "end");
     }
     Ok(())
 }
@@ -39,7 +39,7 @@ async fn retained_messages_continue_after_a_reconnect_or_crash() -> Result<()> {
 async fn resent_messages_keep_their_retain_flag_and_identifier() -> Result<()> {
     const RETAIN_AS_PUBLISHED: u8 = 8;
     let broker = Broker::start()?;
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let mut session = login.connect(broker.address()?).await?;
     session
         .publish(&Publish::new("a", "replaced").qos(1).retained())
@@ -66,7 +66,7 @@ async fn resent_messages_keep_their_retain_flag_and_identifier() -> Result<()> {
 #[tokio::test]
 async fn an_expired_message_is_not_resent_but_released() -> Result<()> {
     let broker = Broker::start()?;
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let mut session = login.connect(broker.address()?).await?;
     session.subscribe("a", 2).await?;
     let mut packet_id = 0;
@@ -79,7 +79,7 @@ async fn an_expired_message_is_not_resent_but_released() -> Result<()> {
     // A will with the same delay marks the expiry.
     session.subscribe("later", 0).await?;
     Login::v5("timer")
-        .keeping()
+        .persistent()
         .will(Publish::new("later", "").with(id::WILL_DELAY, 3_u32))
         .connect(broker.address()?)
         .await?;
@@ -93,25 +93,26 @@ async fn an_expired_message_is_not_resent_but_released() -> Result<()> {
 #[tokio::test]
 async fn a_share_delivers_qos_2_once_when_its_consumer_repeats_it() -> Result<()> {
     let broker = Broker::start()?;
-    let mut member = Login::v5("m").keeping().connect(broker.address()?).await?;
+    let mut member = Login::v5("m").persistent().connect(broker.address()?).await?;
     member.subscribe("$share/g/a", 2).await?;
     member.publish(&Publish::new("a", "once").qos(2)).await?;
-    assert_eq!(member.take().await?.said(), "once");
+    assert_eq!(member.take().await?.payload_text(), "once");
     member.disconnect().await?;
     // Rewinding the consumer simulates a lost acknowledgement.
     let mut api = Api::open(&broker.server).await?;
-    let mut config = api.done("CONSUMER.LIST.$MQTT_msgs", &json!({})).await?["consumers"][0]["config"].take();
+    let mut config =
+        api.call_ok("CONSUMER.LIST.$MQTT_msgs", &json!({})).await?["consumers"][0]["config"].take();
     let name = config["name"].as_str().unwrap_or_default().to_owned();
     config["deliver_policy"] = "all".into();
-    api.done(
+    api.call_ok(
         &format!("CONSUMER.DELETE.$MQTT_msgs.{name}"),
         &serde_json::Value::Null,
     )
     .await?;
     api.consumer("$MQTT_msgs", &name, config).await?;
-    member = Login::v5("m").keeping().connect(broker.address()?).await?;
+    member = Login::v5("m").persistent().connect(broker.address()?).await?;
     member.publish(&Publish::new("a", "next").qos(2)).await?;
-    assert_eq!(member.take().await?.said(), "next");
+    assert_eq!(member.take().await?.payload_text(), "next");
     Ok(())
 }
 

@@ -13,20 +13,23 @@ async fn start(mut config: Value) -> Result<(Broker, Api, Wire)> {
     let mut api = Api::open(&broker.server).await?;
     config["subjects"] = json!(["S.a"]);
     api.stream("S", config).await?;
-    let mut watcher = Login::v5("watcher").keeping().connect(broker.address()?).await?;
+    let mut watcher = Login::v5("watcher")
+        .persistent()
+        .connect(broker.address()?)
+        .await?;
     watcher.subscribe("S/#", 1).await?;
     Ok((broker, api, watcher))
 }
 
 #[tokio::test]
-async fn an_oversized_mqtt_3_message_is_set_aside() -> Result<()> {
+async fn an_oversized_mqtt_3_message_is_quarantined() -> Result<()> {
     for config in [
         json!({"max_msg_size": 500}),
         json!({"max_bytes": 500, "discard": "new"}),
     ] {
         let (broker, mut api, mut watcher) = start(config).await?;
         let mut device = Login::new(Version::V3_1_1, "d")
-            .keeping()
+            .persistent()
             .connect(broker.address()?)
             .await?;
         for qos in [1, 2] {
@@ -43,7 +46,7 @@ async fn an_oversized_mqtt_3_message_is_set_aside() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_will_waits_for_room_even_across_a_crash() -> Result<()> {
+async fn a_will_waits_for_stream_capacity_across_a_crash() -> Result<()> {
     for crashes in [false, true] {
         let (mut broker, mut api, mut watcher) = start(json!({"max_msgs": 1, "discard": "new"})).await?;
         api.stored("S.a", "filler").await?;
@@ -57,7 +60,7 @@ async fn a_will_waits_for_room_even_across_a_crash() -> Result<()> {
             broker.crash()?;
             api = Api::open(&broker.server).await?;
         }
-        api.done("STREAM.PURGE.S", &json!({})).await?;
+        api.call_ok("STREAM.PURGE.S", &json!({})).await?;
         api.until_state("S", |state| state["last_seq"] == 2).await?;
         assert_eq!(api.state("$MQTT_msgs").await?["last_seq"], 2);
     }
@@ -65,7 +68,7 @@ async fn a_will_waits_for_room_even_across_a_crash() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_will_that_is_oversized_or_overtaken_is_set_aside() -> Result<()> {
+async fn an_oversized_or_superseded_will_is_quarantined() -> Result<()> {
     for config in [
         json!({"max_msg_size": 500}),
         json!({"max_msgs": 1, "discard": "new"}),

@@ -14,7 +14,7 @@ const PUBACK: u8 = 4;
 
 /// Fills the stream `S` on the topic `S/full`, and returns a subscriber whose session is another destination.
 async fn prepare(api: &mut Api, address: SocketAddr) -> Result<Wire> {
-    let mut watcher = Login::v5("watcher").keeping().connect(address).await?;
+    let mut watcher = Login::v5("watcher").persistent().connect(address).await?;
     api.stream(
         "S",
         json!({"subjects": ["S.full"], "max_msgs": 1, "discard": "new"}),
@@ -25,8 +25,8 @@ async fn prepare(api: &mut Api, address: SocketAddr) -> Result<Wire> {
     Ok(watcher)
 }
 
-async fn make_room(api: &mut Api) -> Result<()> {
-    api.done("STREAM.PURGE.S", &json!({})).await.map(drop)
+async fn purge_stream(api: &mut Api) -> Result<()> {
+    api.call_ok("STREAM.PURGE.S", &json!({})).await.map(drop)
 }
 
 /// Publishes to the full stream with packet ID 1, followed by a message that no destination refuses.
@@ -62,16 +62,22 @@ async fn resends_on_any_node_are_stored_once() -> Result<()> {
     let mut api = Api::open(cluster.node(0)).await?;
     let mut watcher = prepare(&mut api, nodes[0]).await?;
     let clean = Login::new(Version::V3_1_1, "clean");
-    for login in [Login::new(Version::V3_1_1, "persistent").keeping(), clean] {
-        send(&login, nodes[0], "reading", false).await?.end().await?;
-        send(&login, nodes[1], "reading", true).await?.end().await?;
-        make_room(&mut api).await?;
+    for login in [Login::new(Version::V3_1_1, "persistent").persistent(), clean] {
+        send(&login, nodes[0], "reading", false)
+            .await?
+            .await_close()
+            .await?;
+        send(&login, nodes[1], "reading", true)
+            .await?
+            .await_close()
+            .await?;
+        purge_stream(&mut api).await?;
         let device = acknowledged(send(&login, nodes[2], "reading", true).await?).await?;
         assert_eq!(received(&mut watcher, device).await?, ["reading", "behind"]);
         assert_eq!(api.state("S").await?["messages"], 1);
 
         // The packet IDs are free again, so these are new messages whose first transmission was lost.
-        make_room(&mut api).await?;
+        purge_stream(&mut api).await?;
         let device = acknowledged(send(&login, nodes[0], "reading", true).await?).await?;
         assert_eq!(received(&mut watcher, device).await?, ["reading", "behind"]);
     }
@@ -92,10 +98,10 @@ async fn anything_but_the_same_resend_is_stored_again() -> Result<()> {
     ] {
         send(&Login::new(Version::V3_1_1, "d"), address, "reading", false)
             .await?
-            .end()
+            .await_close()
             .await?;
-        make_room(&mut api).await?;
-        let login = Login::new(Version::V3_1_1, client_id).keeping();
+        purge_stream(&mut api).await?;
+        let login = Login::new(Version::V3_1_1, client_id).persistent();
         let device = acknowledged(send(&login, address, payload, dup).await?).await?;
         assert!(!device.session_present);
         let got = received(&mut watcher, device).await?;

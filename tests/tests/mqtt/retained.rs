@@ -5,9 +5,9 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire, id};
 
 /// Subscription options of MQTT 5.
-const AS_PUBLISHED: u8 = 1 << 3;
-const ONLY_IF_NEW: u8 = 1 << 4;
-const NONE: u8 = 2 << 4;
+const RETAIN_AS_PUBLISHED: u8 = 1 << 3;
+const RETAINED_IF_NEW: u8 = 1 << 4;
+const NO_RETAINED: u8 = 2 << 4;
 
 /// Subscribes to `topic`, publishes a live marker to it, and returns the payloads received before the marker.
 async fn retained(client: &mut Wire, topic: &str, options: u8) -> Result<Vec<String>> {
@@ -17,7 +17,7 @@ async fn retained(client: &mut Wire, topic: &str, options: u8) -> Result<Vec<Str
 }
 
 #[tokio::test]
-async fn the_last_one_is_kept_until_an_empty_one_comes() -> Result<()> {
+async fn the_last_message_is_retained_until_an_empty_payload_deletes_it() -> Result<()> {
     let broker = Broker::start()?;
     for version in Version::ALL {
         let connect = async |name| Login::new(version, name).connect(broker.address()?).await;
@@ -29,12 +29,12 @@ async fn the_last_one_is_kept_until_an_empty_one_comes() -> Result<()> {
                 .publish(&Publish::new("a", payload).qos(1).retained())
                 .await?;
             let got = live.take().await?;
-            ensure!(got.said() == payload && !got.retain, "{got:?}");
+            ensure!(got.payload_text() == payload && !got.retain, "{got:?}");
         }
         let mut late = connect("late").await?;
         late.subscribe("a", 0).await?;
         let got = late.take().await?;
-        ensure!(got.said() == "2" && got.retain && got.qos == 0, "{got:?}");
+        ensure!(got.payload_text() == "2" && got.retain && got.qos == 0, "{got:?}");
         publisher
             .publish(&Publish::new("a", "").qos(1).retained())
             .await?;
@@ -46,7 +46,7 @@ async fn the_last_one_is_kept_until_an_empty_one_comes() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_deleted_one_takes_no_place() -> Result<()> {
+async fn a_deleted_retained_message_uses_no_storage() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     for qos in 0..3 {
@@ -65,7 +65,7 @@ async fn a_deleted_one_takes_no_place() -> Result<()> {
 }
 
 #[tokio::test]
-async fn wildcards_show_each_topic_once() -> Result<()> {
+async fn a_wildcard_receives_each_retained_topic_once() -> Result<()> {
     let broker = Broker::start()?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     for number in (0..100).chain(50..150) {
@@ -81,7 +81,10 @@ async fn wildcards_show_each_topic_once() -> Result<()> {
     let mut got = Vec::new();
     for _ in 0..150 {
         let message = late.take().await?;
-        ensure!(message.said() == message.topic && message.retain, "{message:?}");
+        ensure!(
+            message.payload_text() == message.topic && message.retain,
+            "{message:?}"
+        );
         got.push(message.topic);
     }
     got.sort();
@@ -95,7 +98,7 @@ async fn wildcards_show_each_topic_once() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_subscription_says_when_it_wants_them() -> Result<()> {
+async fn retain_handling_controls_delivery_on_subscribe() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     for topic in ["always", "new", "never"] {
@@ -105,8 +108,8 @@ async fn a_subscription_says_when_it_wants_them() -> Result<()> {
     }
     for (topic, options, first, again) in [
         ("always", 1, 1, 1),
-        ("new", 1 | ONLY_IF_NEW, 1, 0),
-        ("never", 1 | NONE, 0, 0),
+        ("new", 1 | RETAINED_IF_NEW, 1, 0),
+        ("never", 1 | NO_RETAINED, 0, 0),
     ] {
         for wanted in [first, again] {
             let got = retained(&mut client, topic, options).await?;
@@ -117,10 +120,10 @@ async fn a_subscription_says_when_it_wants_them() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_flag_stays_as_published_where_that_is_wanted() -> Result<()> {
+async fn retain_as_published_preserves_the_flag() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
-    client.subscribe("a", 1 | AS_PUBLISHED).await?;
+    client.subscribe("a", 1 | RETAIN_AS_PUBLISHED).await?;
     for retain in [true, false] {
         let message = Publish {
             retain,
@@ -133,7 +136,7 @@ async fn the_flag_stays_as_published_where_that_is_wanted() -> Result<()> {
 }
 
 #[tokio::test]
-async fn one_that_expired_is_gone() -> Result<()> {
+async fn an_expired_retained_message_is_not_delivered() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     for (topic, seconds) in [("short", 1_u32), ("long", 100)] {
@@ -149,7 +152,7 @@ async fn one_that_expired_is_gone() -> Result<()> {
 }
 
 #[tokio::test]
-async fn more_come_than_are_read_at_once() -> Result<()> {
+async fn retained_messages_exceeding_one_read_are_all_delivered() -> Result<()> {
     const COUNT: usize = 24;
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
@@ -164,7 +167,7 @@ async fn more_come_than_are_read_at_once() -> Result<()> {
         client.subscribe("large/#", qos).await?;
         let mut numbers = Vec::new();
         for _ in 0..COUNT {
-            numbers.push(client.take().await?.said()[..2].parse::<usize>()?);
+            numbers.push(client.take().await?.payload_text()[..2].parse::<usize>()?);
         }
         numbers.sort_unstable();
         assert_eq!(numbers, (0..COUNT).collect::<Vec<_>>(), "QoS {qos}");

@@ -39,7 +39,7 @@ async fn expect(server: &Server, login: &Login, topics: &[&str]) -> Result<()> {
     })
     .await?;
     for topic in topics {
-        assert_eq!(client.take().await?.said(), *topic);
+        assert_eq!(client.take().await?.payload_text(), *topic);
     }
     Ok(())
 }
@@ -47,7 +47,7 @@ async fn expect(server: &Server, login: &Login, topics: &[&str]) -> Result<()> {
 #[tokio::test]
 async fn only_subscribed_and_unacknowledged_messages_stay() -> Result<()> {
     let mut broker = Broker::start_with("mqtt: { return_grace: 3s }")?;
-    let [absent, unsubscribed] = ["absent", "unsubscribed"].map(|id| Login::v5(id).keeping());
+    let [absent, unsubscribed] = ["absent", "unsubscribed"].map(|id| Login::v5(id).persistent());
     subscribe_and_leave(&broker.server, &absent, "+/mine/#").await?;
     let mut client = unsubscribed.connect(broker.address()?).await?;
     client.subscribe("open", 1).await?;
@@ -78,9 +78,9 @@ async fn only_subscribed_and_unacknowledged_messages_stay() -> Result<()> {
 #[tokio::test]
 async fn limits_and_removed_sessions_release_messages() -> Result<()> {
     let broker = Broker::start_with("mqtt: { return_grace: 3s, max_session_messages: 2 }")?;
-    let (server, full) = (&broker.server, Login::v5("full").keeping());
+    let (server, full) = (&broker.server, Login::v5("full").persistent());
     subscribe_and_leave(server, &full, "a/+").await?;
-    subscribe_and_leave(server, &Login::v5("removed").keeping(), "b").await?;
+    subscribe_and_leave(server, &Login::v5("removed").persistent(), "b").await?;
     publish(server, &["b", "a/1", "a/2", "a/3"]).await?;
     watch::until(server, "/mqttz?client_id=full", |mqttz| {
         mqttz["clients"][0]["waiting"] == 2
@@ -98,9 +98,9 @@ async fn limits_and_removed_sessions_release_messages() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_cluster_expires_only_the_sessions_that_are_due() -> Result<()> {
     let mut cluster = Cluster::start_with(3, crate::cluster::LISTEN).await?;
-    let absent = Login::v5("absent").keeping();
+    let absent = Login::v5("absent").persistent();
     subscribe_and_leave(cluster.node(0), &absent, "a/#").await?;
-    subscribe_and_leave(cluster.node(1), &Login::v5("expiring").keeping_for(5), "#").await?;
+    subscribe_and_leave(cluster.node(1), &Login::v5("expiring").persistent_for(5), "#").await?;
     publish(cluster.node(2), &["a", "b", "a/1", "c"]).await?;
     (0..3).try_for_each(|node| cluster.kill(node))?;
     (0..3).try_for_each(|node| cluster.start_again(node))?;
@@ -109,7 +109,7 @@ async fn a_restarted_cluster_expires_only_the_sessions_that_are_due() -> Result<
         let request = json!({"subjects_filter": "$MQTT.sess.*"});
         let info = Api::open(cluster.node(0))
             .await?
-            .done("STREAM.INFO.$MQTT_sess", &request)
+            .call_ok("STREAM.INFO.$MQTT_sess", &request)
             .await?;
         let sessions = &info["state"]["subjects"];
         ensure!(

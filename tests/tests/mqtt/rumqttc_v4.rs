@@ -7,7 +7,7 @@ use mainstem_tests::mqtt::Broker;
 use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Packet, Publish, QoS};
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn client(broker: &Broker, id: &str) -> Result<(AsyncClient, EventLoop)> {
     let address = broker.address()?;
@@ -19,7 +19,7 @@ fn client(broker: &Broker, id: &str) -> Result<(AsyncClient, EventLoop)> {
 /// Polls the event loop until `pick` returns `Some` for an incoming packet.
 async fn until<T>(connection: &mut EventLoop, pick: impl Fn(Packet) -> Option<T>) -> Result<T> {
     loop {
-        if let Event::Incoming(packet) = timeout(PATIENCE, connection.poll()).await??
+        if let Event::Incoming(packet) = timeout(TIMEOUT, connection.poll()).await??
             && let Some(found) = pick(packet)
         {
             return Ok(found);
@@ -35,7 +35,7 @@ fn message(packet: Packet) -> Option<Publish> {
 }
 
 #[tokio::test]
-async fn messages_come_at_each_qos() -> Result<()> {
+async fn messages_are_delivered_at_each_qos() -> Result<()> {
     let broker = Broker::start()?;
     let (sender, mut connection) = client(&broker, "c")?;
     sender.subscribe("a/#", QoS::ExactlyOnce).await?;
@@ -56,7 +56,7 @@ async fn messages_come_at_each_qos() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_session_waits_for_its_client() -> Result<()> {
+async fn a_persistent_session_queues_messages_while_offline() -> Result<()> {
     let broker = Broker::start()?;
     let (sender, mut connection) = client(&broker, "c")?;
     sender.subscribe("a/#", QoS::ExactlyOnce).await?;
@@ -65,11 +65,11 @@ async fn a_session_waits_for_its_client() -> Result<()> {
     })
     .await?;
     sender.disconnect().await?;
-    while timeout(PATIENCE, connection.poll()).await?.is_ok() {}
+    while timeout(TIMEOUT, connection.poll()).await?.is_ok() {}
 
-    let (other, mut others) = client(&broker, "other")?;
+    let (other, mut other_connection) = client(&broker, "other")?;
     other.publish("a/c", QoS::AtLeastOnce, true, "waits").await?;
-    until(&mut others, |packet| {
+    until(&mut other_connection, |packet| {
         matches!(packet, Packet::PubAck(_)).then_some(())
     })
     .await?;

@@ -9,7 +9,7 @@ use rumqttc::v5::mqttbytes::v5::{Packet, Publish, PublishProperties};
 use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn client(broker: &Broker, id: &str) -> Result<(AsyncClient, EventLoop)> {
     let address = broker.address()?;
@@ -23,7 +23,7 @@ fn client(broker: &Broker, id: &str) -> Result<(AsyncClient, EventLoop)> {
 /// Polls the event loop until `pick` returns `Some` for an incoming packet.
 async fn until<T>(connection: &mut EventLoop, pick: impl Fn(Packet) -> Option<T>) -> Result<T> {
     loop {
-        if let Event::Incoming(packet) = timeout(PATIENCE, connection.poll()).await??
+        if let Event::Incoming(packet) = timeout(TIMEOUT, connection.poll()).await??
             && let Some(found) = pick(packet)
         {
             return Ok(found);
@@ -39,7 +39,7 @@ fn message(packet: Packet) -> Option<Publish> {
 }
 
 #[tokio::test]
-async fn messages_come_at_each_qos() -> Result<()> {
+async fn messages_are_delivered_at_each_qos() -> Result<()> {
     let broker = Broker::start()?;
     let (sender, mut connection) = client(&broker, "c")?;
     sender.subscribe("a/#", QoS::ExactlyOnce).await?;
@@ -60,7 +60,7 @@ async fn messages_come_at_each_qos() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_session_waits_for_its_client() -> Result<()> {
+async fn a_persistent_session_queues_messages_while_offline() -> Result<()> {
     let broker = Broker::start()?;
     let (sender, mut connection) = client(&broker, "c")?;
     sender.subscribe("a/#", QoS::ExactlyOnce).await?;
@@ -69,9 +69,9 @@ async fn a_session_waits_for_its_client() -> Result<()> {
     })
     .await?;
     sender.disconnect().await?;
-    while timeout(PATIENCE, connection.poll()).await?.is_ok() {}
+    while timeout(TIMEOUT, connection.poll()).await?.is_ok() {}
 
-    let (other, mut others) = client(&broker, "other")?;
+    let (other, mut other_connection) = client(&broker, "other")?;
     let properties = PublishProperties {
         content_type: Some("text/plain".into()),
         user_properties: vec![("b".into(), "1".into()), ("a".into(), "2".into())],
@@ -79,7 +79,7 @@ async fn a_session_waits_for_its_client() -> Result<()> {
     };
     let sent = other.publish_with_properties("a/c", QoS::AtLeastOnce, true, "waits", properties.clone());
     sent.await?;
-    until(&mut others, |packet| {
+    until(&mut other_connection, |packet| {
         matches!(packet, Packet::PubAck(_)).then_some(())
     })
     .await?;

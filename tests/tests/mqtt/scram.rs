@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, bail, ensure};
 use mainstem_tests::clients::scram_js;
-use mainstem_tests::mqtt::scram::{AGAIN, CONTINUE, METHOD, Scram, auth, challenge};
+use mainstem_tests::mqtt::scram::{CONTINUE, METHOD, REAUTHENTICATE, Scram, auth, challenge};
 use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, Wire, frame, id};
 
 /// Both users have the password `secret`; `stored` has it as a SCRAM hash.
@@ -29,12 +29,12 @@ async fn open(address: SocketAddr, login: &Login) -> Result<Wire> {
 /// Logs in and verifies the server's signature.
 async fn connected(address: SocketAddr, user: &Scram) -> Result<Wire> {
     let mut wire = open(address, &user.login("c")).await?;
-    let wanted = user.answer(&mut wire).await?;
-    proved(&mut wire, &wanted).await?;
+    let signature = user.respond(&mut wire).await?;
+    expect_server_signature(&mut wire, &signature).await?;
     Ok(wire)
 }
 
-async fn proved(wire: &mut Wire, wanted: &str) -> Result<()> {
+async fn expect_server_signature(wire: &mut Wire, signature: &str) -> Result<()> {
     match wire.packet().await? {
         Packet::Connack {
             code: 0, properties, ..
@@ -45,7 +45,7 @@ async fn proved(wire: &mut Wire, wanted: &str) -> Result<()> {
                 "{properties:?}"
             );
             ensure!(
-                properties.bytes(id::AUTH_DATA) == Some(wanted.as_bytes()),
+                properties.bytes(id::AUTH_DATA) == Some(signature.as_bytes()),
                 "{properties:?}"
             );
             Ok(())
@@ -59,7 +59,7 @@ async fn refused(mut wire: Wire) -> Result<u8> {
     let (Packet::Connack { code, .. } | Packet::Disconnect { code, .. }) = packet else {
         bail!("not refused, but {packet:?}");
     };
-    wire.end().await?;
+    wire.await_close().await?;
     Ok(code)
 }
 
@@ -72,7 +72,7 @@ async fn both_sides_prove_that_they_know_the_password() -> Result<()> {
         let mut wire = connected(address, &Scram::new(name, "secret")).await?;
         wire.subscribe("a", 1).await?;
         wire.publish(&Publish::new("a", name).qos(1)).await?;
-        assert_eq!(wire.take().await?.said(), name);
+        assert_eq!(wire.take().await?.payload_text(), name);
         // Plain password authentication works too.
         let login = Login::v5("d");
         login.clone().user(name, "secret").connect(address).await?;
@@ -87,32 +87,32 @@ async fn the_first_message_may_come_after_connect() -> Result<()> {
     let mut wire = open(broker.address()?, &Login::v5("c").with(id::AUTH_METHOD, METHOD)).await?;
     assert_eq!(challenge(&mut wire).await?, "");
     let user = Scram::new("stored", "secret");
-    wire.send(auth(CONTINUE, METHOD, &user.first())).await?;
-    let wanted = user.answer(&mut wire).await?;
-    proved(&mut wire, &wanted).await
+    wire.send(auth(CONTINUE, METHOD, &user.client_first())).await?;
+    let signature = user.respond(&mut wire).await?;
+    expect_server_signature(&mut wire, &signature).await
 }
 
 #[tokio::test]
-async fn who_is_not_there_looks_like_who_is() -> Result<()> {
+async fn unknown_users_are_indistinguishable_from_known_users() -> Result<()> {
     let broker = Broker::start_with(USERS)?;
     let address = broker.address()?;
     let mut salts = Vec::new();
     for name in ["plain", "stored", "nobody", "somebody"] {
         let user = Scram::new(name, "wrong");
-        let mut asked = Vec::new();
+        let mut challenges = Vec::new();
         for _ in 0..2 {
             let mut wire = open(address, &user.login("c")).await?;
             let challenge = challenge(&mut wire).await?;
             let (nonce, cost) = challenge.split_once(',').unwrap_or_default();
-            asked.push((nonce.to_owned(), cost.to_owned()));
+            challenges.push((nonce.to_owned(), cost.to_owned()));
             wire.send(auth(CONTINUE, METHOD, &user.prove(&challenge)?.0))
                 .await?;
             assert_eq!(refused(wire).await?, BAD_USER, "{name}");
         }
-        let [(nonce, salt), (other_nonce, same_salt)] = &asked[..] else {
-            bail!("{asked:?}")
+        let [(nonce, salt), (other_nonce, same_salt)] = &challenges[..] else {
+            bail!("{challenges:?}")
         };
-        ensure!(nonce != other_nonce && salt == same_salt, "{asked:?}");
+        ensure!(nonce != other_nonce && salt == same_salt, "{challenges:?}");
         // Unknown users also get a 16-byte salt, and the iteration count of an existing user.
         ensure!(salt.len() == "s=MDEyMzQ1Njc4OWFiY2RlZg==,i=4096".len(), "{salt}");
         ensure!(salt.ends_with("i=4096") || salt.ends_with("i=5000"), "{salt}");
@@ -123,7 +123,7 @@ async fn who_is_not_there_looks_like_who_is() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_is_no_login_is_refused() -> Result<()> {
+async fn invalid_authentication_exchanges_are_refused() -> Result<()> {
     let broker = Broker::start_with(USERS)?;
     let address = broker.address()?;
     let user = Scram::new("stored", "secret");
@@ -141,7 +141,7 @@ async fn what_is_no_login_is_refused() -> Result<()> {
         |_| frame(0xC0, &[]),
         |_| Login::v5("c").encode(),
         |proof| auth(CONTINUE, "SCRAM-SHA-512", proof),
-        |proof| auth(AGAIN, METHOD, proof),
+        |proof| auth(REAUTHENTICATE, METHOD, proof),
     ];
     for wrong in packets {
         let mut wire = open(address, &user.login("c")).await?;
@@ -156,26 +156,29 @@ async fn what_is_no_login_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_client_proves_itself_again() -> Result<()> {
+async fn a_client_can_reauthenticate() -> Result<()> {
     let broker = Broker::start_with(USERS)?;
     let address = broker.address()?;
     let user = Scram::new("plain", "secret");
     let mut wire = connected(address, &user).await?;
     for _ in 0..2 {
-        wire.send(auth(AGAIN, METHOD, &user.first())).await?;
-        let wanted = user.answer(&mut wire).await?;
-        proved(&mut wire, &wanted).await?;
+        wire.send(auth(REAUTHENTICATE, METHOD, &user.client_first()))
+            .await?;
+        let signature = user.respond(&mut wire).await?;
+        expect_server_signature(&mut wire, &signature).await?;
         wire.round_trip().await?;
     }
     for other in [Scram::new("plain", "wrong"), Scram::new("stored", "secret")] {
         let mut wire = connected(address, &user).await?;
-        wire.send(auth(AGAIN, METHOD, &other.first())).await?;
-        other.answer(&mut wire).await?;
+        wire.send(auth(REAUTHENTICATE, METHOD, &other.client_first()))
+            .await?;
+        other.respond(&mut wire).await?;
         assert_eq!(refused(wire).await?, NOT_AUTHORIZED, "{other:?}");
     }
     // A client that logged in with a plain password cannot re-authenticate with SCRAM.
     let mut wire = Login::v5("d").user("plain", "secret").connect(address).await?;
-    wire.send(auth(AGAIN, METHOD, &user.first())).await?;
+    wire.send(auth(REAUTHENTICATE, METHOD, &user.client_first()))
+        .await?;
     assert_eq!(refused(wire).await?, PROTOCOL_ERROR);
     Ok(())
 }

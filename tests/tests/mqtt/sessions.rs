@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, Wire, id};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -17,11 +17,11 @@ async fn publish(publisher: &mut Wire, topic: &str, payloads: &[&str], qos: u8) 
 }
 
 #[tokio::test]
-async fn what_came_meanwhile_is_there_on_return_and_in_order() -> Result<()> {
+async fn offline_messages_are_delivered_in_order_on_reconnect() -> Result<()> {
     let broker = Broker::start()?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     for version in Version::ALL {
-        let login = Login::new(version, &format!("{version:?}")).keeping();
+        let login = Login::new(version, &format!("{version:?}")).persistent();
         let mut session = login.connect(broker.address()?).await?;
         session.subscribe("a/#", 2).await?;
         session.subscribe("left", 2).await?;
@@ -38,13 +38,13 @@ async fn what_came_meanwhile_is_there_on_return_and_in_order() -> Result<()> {
         for number in 0..100_u8 {
             let got = session.take().await?;
             ensure!(
-                (got.said(), got.qos) == (&number.to_string(), 1 + number % 2),
+                (got.payload_text(), got.qos) == (&number.to_string(), 1 + number % 2),
                 "{got:?}"
             );
             ensure!(!got.dup, "it was never sent before: {got:?}");
         }
         publish(&mut publisher, "a/live", &["live"], 1).await?;
-        assert_eq!(session.take().await?.said(), "live");
+        assert_eq!(session.take().await?.payload_text(), "live");
     }
     Ok(())
 }
@@ -52,9 +52,9 @@ async fn what_came_meanwhile_is_there_on_return_and_in_order() -> Result<()> {
 /// The backlog exceeds one log read, and the client reconnects to a different worker, because each new connection goes to the
 /// worker with the fewest.
 #[tokio::test]
-async fn of_what_came_meanwhile_nothing_is_left_out() -> Result<()> {
+async fn a_large_offline_backlog_is_delivered_completely() -> Result<()> {
     let broker = Broker::start()?;
-    let device = Login::v5("device").keeping();
+    let device = Login::v5("device").persistent();
     let mut wire = device.connect(broker.address()?).await?;
     wire.subscribe("a", 1).await?;
     wire.disconnect().await?;
@@ -75,11 +75,11 @@ async fn of_what_came_meanwhile_nothing_is_left_out() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_was_not_acknowledged_comes_again_first() -> Result<()> {
+async fn unacknowledged_messages_are_redelivered_first() -> Result<()> {
     let broker = Broker::start()?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     for version in [Version::V3_1_1, Version::V5] {
-        let login = Login::new(version, &format!("{version:?}")).keeping();
+        let login = Login::new(version, &format!("{version:?}")).persistent();
         let mut session = login.connect(broker.address()?).await?;
         session.subscribe("a", 2).await?;
         publish(&mut publisher, "a", &["1", "2"], 1).await?;
@@ -103,16 +103,16 @@ async fn what_was_not_acknowledged_comes_again_first() -> Result<()> {
             assert_eq!(session.take().await?, wanted, "{version:?}");
         }
         let new = session.take().await?;
-        ensure!(new.said() == "5" && !new.dup, "{new:?}");
+        ensure!(new.payload_text() == "5" && !new.dup, "{new:?}");
     }
     Ok(())
 }
 
 /// The client sent PUBREC but disconnected before PUBCOMP, so the broker resends PUBREL.
 #[tokio::test]
-async fn a_received_qos_2_message_is_released_on_return() -> Result<()> {
+async fn pubrel_is_resent_on_reconnect() -> Result<()> {
     let broker = Broker::start()?;
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let mut session = login.connect(broker.address()?).await?;
     session.subscribe("a", 2).await?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
@@ -131,11 +131,11 @@ async fn a_received_qos_2_message_is_released_on_return() -> Result<()> {
 
 /// Inbound QoS 2: the session remembers the packet IDs that the client has not released.
 #[tokio::test]
-async fn a_qos_2_message_that_is_sent_again_on_return_counts_once() -> Result<()> {
+async fn a_qos_2_publish_resent_on_reconnect_is_delivered_once() -> Result<()> {
     let broker = Broker::start()?;
     let mut subscriber = Login::v5("s").connect(broker.address()?).await?;
     subscriber.subscribe("a", 2).await?;
-    let login = Login::v5("p").keeping();
+    let login = Login::v5("p").persistent();
     let mut message = Publish {
         packet_id: 9,
         ..Publish::new("a", "once").qos(2)
@@ -156,7 +156,7 @@ async fn a_qos_2_message_that_is_sent_again_on_return_counts_once() -> Result<()
 
 /// The session records the packet ID, but storing the message then fails.
 #[tokio::test]
-async fn a_qos_2_message_that_was_not_stored_is_stored_when_it_comes_again() -> Result<()> {
+async fn a_refused_qos_2_publish_is_stored_when_resent() -> Result<()> {
     let broker = Broker::start()?;
     let mut subscriber = Login::v5("s").connect(broker.address()?).await?;
     subscriber.subscribe("a", 2).await?;
@@ -166,17 +166,17 @@ async fn a_qos_2_message_that_was_not_stored_is_stored_when_it_comes_again() -> 
         let info = nats.call("STREAM.INFO.$MQTT_msgs", &json!({})).await?;
         let mut config = info["config"].clone();
         (config["max_msgs"], config["discard"]) = (max_msgs.into(), "new".into());
-        nats.done("STREAM.UPDATE.$MQTT_msgs", &config).await
+        nats.call_ok("STREAM.UPDATE.$MQTT_msgs", &config).await
     };
     limit(1).await?;
-    let login = Login::new(Version::V3_1_1, "p").keeping();
+    let login = Login::new(Version::V3_1_1, "p").persistent();
     let mut publisher = login.connect(broker.address()?).await?;
     let mut message = Publish {
         packet_id: 9,
         ..Publish::new("a", "once").qos(2)
     };
     publisher.send(message.encode(Version::V3_1_1)).await?;
-    publisher.end().await?;
+    publisher.await_close().await?;
     limit(-1).await?;
     let mut publisher = login.connect(broker.address()?).await?;
     ensure!(publisher.session_present, "no session");
@@ -191,11 +191,11 @@ async fn a_qos_2_message_that_was_not_stored_is_stored_when_it_comes_again() -> 
 }
 
 #[tokio::test]
-async fn a_clean_start_forgets() -> Result<()> {
+async fn clean_start_discards_the_session() -> Result<()> {
     let broker = Broker::start()?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     for version in Version::ALL {
-        let login = Login::new(version, "s").keeping();
+        let login = Login::new(version, "s").persistent();
         let mut session = login.connect(broker.address()?).await?;
         session.subscribe("a", 1).await?;
         session.disconnect().await?;
@@ -217,15 +217,15 @@ async fn a_clean_start_forgets() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_goodbye_may_change_how_long_a_session_stays() -> Result<()> {
+async fn disconnect_can_change_the_session_expiry_interval() -> Result<()> {
     let broker = Broker::start()?;
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let leave = async |seconds: u32| {
         let session = login.connect(broker.address()?).await?;
-        let was_there = session.session_present;
+        let was_present = session.session_present;
         let expiry = [&[0, 5, id::SESSION_EXPIRY], &seconds.to_be_bytes()[..]].concat();
         session.disconnect_with(&expiry).await?;
-        anyhow::Ok(was_there)
+        anyhow::Ok(was_present)
     };
     assert_eq!(
         [leave(100).await?, leave(0).await?, leave(0).await?],
@@ -237,36 +237,36 @@ async fn a_goodbye_may_change_how_long_a_session_stays() -> Result<()> {
 /// The reconnect races with the previous connection's write or deletion of the session record. A clean session also has a record
 /// if it has a will.
 #[tokio::test]
-async fn who_comes_back_at_once_is_let_in() -> Result<()> {
+async fn an_immediate_reconnect_is_accepted() -> Result<()> {
     let broker = Broker::start()?;
     let address = broker.address()?;
-    let goodbye = [0xE0, 7, 0, 5, id::SESSION_EXPIRY, 0, 0, 0, 0];
-    let willing = Login::v5("w").will(Publish::new("will", "gone"));
-    for login in [willing, Login::v5("k").keeping()] {
+    let disconnect = [0xE0, 7, 0, 5, id::SESSION_EXPIRY, 0, 0, 0, 0];
+    let with_will = Login::v5("w").will(Publish::new("will", "gone"));
+    for login in [with_will, Login::v5("k").persistent()] {
         let mut old = login.connect(address).await?;
         for round in 0..500 {
             let mut new = Wire::open(address, Version::V5).await?;
-            old.send(goodbye).await?;
+            old.send(disconnect).await?;
             new.send(login.encode()).await?;
-            let answer = new.packet().await?;
+            let response = new.packet().await?;
             ensure!(
-                matches!(answer, Packet::Connack { code: 0, .. }),
-                "round {round}: {answer:?}"
+                matches!(response, Packet::Connack { code: 0, .. }),
+                "round {round}: {response:?}"
             );
             new.subscribe(["a", "$share/g/a"][round % 2], 1).await?;
             old = new;
         }
         old.publish(&Publish::new("a", "still there").qos(1)).await?;
-        assert_eq!(old.take().await?.said(), "still there");
+        assert_eq!(old.take().await?.payload_text(), "still there");
     }
     Ok(())
 }
 
 /// Each CONNECT takes over the session from the previous one, even if that one has not received its CONNACK yet.
 #[tokio::test]
-async fn who_loses_a_race_for_a_session_is_told_a_code_of_connack() -> Result<()> {
+async fn losing_a_takeover_race_returns_a_valid_connack_code() -> Result<()> {
     let broker = Broker::start()?;
-    let connect = Login::v5("s").keeping().encode();
+    let connect = Login::v5("s").persistent().encode();
     let mut wires = Vec::new();
     for _ in 0..32 {
         wires.push(Wire::open(broker.address()?, Version::V5).await?);
@@ -275,47 +275,47 @@ async fn who_loses_a_race_for_a_session_is_told_a_code_of_connack() -> Result<()
         wire.send(&connect).await?;
     }
     for wire in &mut wires {
-        let answer = wire.packet().await?;
-        let is_known = matches!(answer, Packet::Connack { code: 0 | 0x89, .. });
-        ensure!(is_known, "{answer:?}");
+        let response = wire.packet().await?;
+        let is_known = matches!(response, Packet::Connack { code: 0 | 0x89, .. });
+        ensure!(is_known, "{response:?}");
     }
     Ok(())
 }
 
 /// The test observes the expiry through the delayed will, which is published when the session ends.
 #[tokio::test]
-async fn a_session_ends_when_its_time_is_up() -> Result<()> {
+async fn a_session_expires_after_its_interval() -> Result<()> {
     let broker = Broker::start()?;
     let mut watcher = Login::v5("watcher").connect(broker.address()?).await?;
     watcher.subscribe("will", 1).await?;
     let will = Publish::new("will", "over").with(id::WILL_DELAY, 3600_u32);
     let mut session = Login::v5("s")
-        .keeping_for(1)
+        .persistent_for(1)
         .will(will)
         .connect(broker.address()?)
         .await?;
     session.subscribe("a", 1).await?;
     drop(session);
-    assert_eq!(watcher.take().await?.said(), "over");
-    let session = Login::v5("s").keeping().connect(broker.address()?).await?;
+    assert_eq!(watcher.take().await?.payload_text(), "over");
+    let session = Login::v5("s").persistent().connect(broker.address()?).await?;
     ensure!(!session.session_present, "it is still there");
     Ok(())
 }
 
 #[tokio::test]
-async fn of_too_many_messages_the_last_ones_stay() -> Result<()> {
-    the_last_three_stay("mqtt: { max_session_messages: 3 }").await
+async fn max_session_messages_keeps_the_newest() -> Result<()> {
+    expect_last_three_kept("mqtt: { max_session_messages: 3 }").await
 }
 
 #[tokio::test]
-async fn of_too_many_bytes_the_last_ones_stay() -> Result<()> {
-    the_last_three_stay("mqtt: { max_session_bytes: 4000B }").await
+async fn max_session_bytes_keeps_the_newest() -> Result<()> {
+    expect_last_three_kept("mqtt: { max_session_bytes: 4000B }").await
 }
 
-async fn the_last_three_stay(config: &str) -> Result<()> {
+async fn expect_last_three_kept(config: &str) -> Result<()> {
     let broker = Broker::start_with(config)?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
-    let (full, other) = (Login::v5("full").keeping(), Login::v5("other").keeping());
+    let (full, other) = (Login::v5("full").persistent(), Login::v5("other").persistent());
     for (login, filter) in [(&full, "a/#"), (&other, "b")] {
         let mut session = login.connect(broker.address()?).await?;
         session.subscribe(filter, 1).await?;
@@ -330,7 +330,7 @@ async fn the_last_three_stay(config: &str) -> Result<()> {
     for (login, wanted) in [(full, vec!["17", "18", "19"]), (other, vec!["0"])] {
         let mut session = login.connect(broker.address()?).await?;
         for payload in wanted {
-            assert_eq!(session.take().await?.said(), payload);
+            assert_eq!(session.take().await?.payload_text(), payload);
         }
         assert_eq!(session.round_trip().await?.len(), 0);
     }
@@ -339,11 +339,11 @@ async fn the_last_three_stay(config: &str) -> Result<()> {
 
 /// Message cleanup scans all session records while one of them is constantly being rewritten.
 #[tokio::test]
-async fn what_a_busy_session_waits_for_is_not_removed() -> Result<()> {
+async fn cleanup_keeps_the_messages_of_a_frequently_updated_session() -> Result<()> {
     const NO_RETAINED: u8 = 0x20;
     // Messages are kept for four times the grace period.
     let broker = Broker::start_with("mqtt: { return_grace: 3s }")?;
-    let login = Login::v5("busy").keeping();
+    let login = Login::v5("busy").persistent();
     let mut busy = login.connect(broker.address()?).await?;
     busy.subscribe("a", 1).await?;
     let mut other = Login::v5("p").connect(broker.address()?).await?;
@@ -357,7 +357,7 @@ async fn what_a_busy_session_waits_for_is_not_removed() -> Result<()> {
     for first in 0..100 {
         others.spawn(async move {
             for second in 0..150 {
-                let login = Login::v5(&format!("other-{first}-{second}")).keeping();
+                let login = Login::v5(&format!("other-{first}-{second}")).persistent();
                 login.connect(address).await?.disconnect().await?;
             }
             anyhow::Ok(())
@@ -365,9 +365,9 @@ async fn what_a_busy_session_waits_for_is_not_removed() -> Result<()> {
     }
     others.join_all().await.into_iter().collect::<Result<()>>()?;
     let mut api = Api::open(&broker.server).await?;
-    let patience = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while api.state("$MQTT_msgs").await?["messages"] == 2 {
-        ensure!(Instant::now() < patience, "nothing is removed");
+        ensure!(Instant::now() < deadline, "nothing is removed");
         // Each call rewrites the session record and waits only for that write.
         for _ in 0..100 {
             busy.subscribe("c", 1 | NO_RETAINED).await?;
@@ -377,6 +377,6 @@ async fn what_a_busy_session_waits_for_is_not_removed() -> Result<()> {
     assert_eq!(api.state("$MQTT_msgs").await?["messages"], 1);
     drop(busy);
     let mut busy = login.connect(broker.address()?).await?;
-    assert_eq!(busy.take().await?.said(), "needed");
+    assert_eq!(busy.take().await?.payload_text(), "needed");
     Ok(())
 }

@@ -14,7 +14,7 @@ async fn publish(publisher: &mut Wire, numbers: std::ops::Range<u32>, qos: u8) -
 }
 
 #[tokio::test]
-async fn what_a_member_leaves_is_another_members() -> Result<()> {
+async fn unacknowledged_messages_are_redelivered_to_another_member() -> Result<()> {
     let broker = Broker::start()?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     let mut lazy = Login::v5("lazy").connect(broker.address()?).await?;
@@ -22,7 +22,7 @@ async fn what_a_member_leaves_is_another_members() -> Result<()> {
     publish(&mut publisher, 0..10, 1).await?;
     for number in 0..10 {
         let got = lazy.message().await?;
-        assert_eq!(got.said(), number.to_string());
+        assert_eq!(got.payload_text(), number.to_string());
         if number == 4 {
             lazy.acknowledge(&got).await?;
         }
@@ -33,16 +33,16 @@ async fn what_a_member_leaves_is_another_members() -> Result<()> {
     drop(lazy);
     let mut rest = Vec::new();
     for _ in 0..9 {
-        rest.push(other.take().await?.said().to_owned());
+        rest.push(other.take().await?.payload_text().to_owned());
     }
     assert_eq!(rest, ["0", "1", "2", "3", "5", "6", "7", "8", "9"]);
     Ok(())
 }
 
 #[tokio::test]
-async fn a_group_whose_members_are_all_away_misses_nothing() -> Result<()> {
+async fn a_group_queues_messages_while_all_members_are_offline() -> Result<()> {
     let mut broker = Broker::start()?;
-    let login = Login::v5("m").keeping();
+    let login = Login::v5("m").persistent();
     let mut member = login.connect(broker.address()?).await?;
     member.subscribe(FILTER, 2).await?;
     member.disconnect().await?;
@@ -52,37 +52,37 @@ async fn a_group_whose_members_are_all_away_misses_nothing() -> Result<()> {
     let mut member = login.connect(broker.address()?).await?;
     ensure!(member.session_present, "no session");
     for number in 0..20 {
-        assert_eq!(member.take().await?.said(), number.to_string());
+        assert_eq!(member.take().await?.payload_text(), number.to_string());
     }
     Ok(())
 }
 
 /// Once a QoS 2 delivery has started, the message belongs to that session, even while its client is offline.
 #[tokio::test]
-async fn a_begun_qos_2_delivery_stays_with_its_session() -> Result<()> {
+async fn an_in_flight_qos_2_delivery_stays_with_its_session() -> Result<()> {
     let broker = Broker::start()?;
-    let login = Login::v5("m").keeping();
+    let login = Login::v5("m").persistent();
     let mut member = login.connect(broker.address()?).await?;
     member.subscribe(FILTER, 2).await?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     publish(&mut publisher, 0..1, 2).await?;
-    let begun = member.message().await?;
+    let in_flight = member.message().await?;
     drop(member);
     let mut other = Login::v5("o").connect(broker.address()?).await?;
     other.subscribe(FILTER, 2).await?;
     publish(&mut publisher, 1..2, 2).await?;
-    assert_eq!(other.take().await?.said(), "1");
+    assert_eq!(other.take().await?.payload_text(), "1");
     let mut member = login.connect(broker.address()?).await?;
     let again = member.take().await?;
     assert_eq!(
-        (again.said(), again.dup, again.packet_id),
-        ("0", true, begun.packet_id)
+        (again.payload_text(), again.dup, again.packet_id),
+        ("0", true, in_flight.packet_id)
     );
     Ok(())
 }
 
 #[tokio::test]
-async fn who_left_the_group_gets_nothing_more() -> Result<()> {
+async fn an_unsubscribed_member_receives_no_more_messages() -> Result<()> {
     let broker = Broker::start()?;
     let mut member = Login::v5("m").connect(broker.address()?).await?;
     member.subscribe(FILTER, 1).await?;
@@ -95,6 +95,6 @@ async fn who_left_the_group_gets_nothing_more() -> Result<()> {
     member.subscribe(FILTER, 1).await?;
     publish(&mut publisher, 5..6, 1).await?;
     let next = member.take().await?;
-    ensure!(next.said().parse::<u32>()? <= 5, "{next:?}");
+    ensure!(next.payload_text().parse::<u32>()? <= 5, "{next:?}");
     Ok(())
 }

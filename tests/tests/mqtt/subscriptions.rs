@@ -7,12 +7,12 @@ use tokio::sync::mpsc;
 const NO_LOCAL: u8 = 1 << 2;
 
 #[tokio::test]
-async fn a_message_names_the_subscriptions_that_it_comes_for() -> Result<()> {
+async fn deliveries_carry_the_matching_subscription_identifiers() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     for (filter, number) in [("a/+", 1), ("a/#", 268_435_455), ("b", 200)] {
-        let with = Properties::default().with(id::SUBSCRIPTION_ID, number);
-        client.subscribe_with(filter, 1, with).await?;
+        let properties = Properties::default().with(id::SUBSCRIPTION_ID, number);
+        client.subscribe_with(filter, 1, properties).await?;
     }
     client.subscribe("c", 1).await?;
     let mut numbers = async |topic: &str, copies: usize| {
@@ -39,7 +39,7 @@ async fn a_message_names_the_subscriptions_that_it_comes_for() -> Result<()> {
 }
 
 #[tokio::test]
-async fn no_local_leaves_out_what_the_client_itself_says() -> Result<()> {
+async fn no_local_excludes_the_clients_own_messages() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     let mut other = Login::v5("other").connect(broker.address()?).await?;
@@ -53,7 +53,7 @@ async fn no_local_leaves_out_what_the_client_itself_says() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_subscription_replaces_the_one_before() -> Result<()> {
+async fn resubscribing_replaces_the_subscription() -> Result<()> {
     let broker = Broker::start()?;
     for version in Version::ALL {
         let mut client = Login::new(version, "c").connect(broker.address()?).await?;
@@ -63,8 +63,8 @@ async fn a_subscription_replaces_the_one_before() -> Result<()> {
             client.publish(&Publish::new("a", payload).qos(1)).await?;
         }
         let got = client.take().await?;
-        ensure!((got.said(), got.qos) == ("once", 1), "{got:?}");
-        assert_eq!(client.take().await?.said(), "end");
+        ensure!((got.payload_text(), got.qos) == ("once", 1), "{got:?}");
+        assert_eq!(client.take().await?.payload_text(), "end");
         assert_eq!(client.unsubscribe("a").await?, 0);
         let wanted = if version == Version::V5 { 0x11 } else { 0 };
         assert_eq!(client.unsubscribe("a").await?, wanted);
@@ -87,7 +87,7 @@ async fn a_shared_subscription_gives_each_message_to_one_member() -> Result<()> 
             let sender = sender.clone();
             tokio::spawn(async move {
                 while let Ok(got) = member.take().await {
-                    drop(sender.send((number, got.said().to_owned())).await);
+                    drop(sender.send((number, got.payload_text().to_owned())).await);
                 }
             });
         }
@@ -126,7 +126,7 @@ async fn a_shared_subscription_gets_no_retained_messages() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscription_that_is_made_again_misses_nothing() -> Result<()> {
+async fn resubscribing_loses_no_messages() -> Result<()> {
     const COUNT: usize = 500;
     let broker = Broker::start()?;
     let address = broker.address()?;
@@ -143,7 +143,7 @@ async fn a_subscription_that_is_made_again_misses_nothing() -> Result<()> {
     let mut numbers = Vec::new();
     while numbers.last() != Some(&(COUNT - 1)) {
         client.subscribe("a", 1).await?;
-        numbers.push(client.take().await?.said().parse()?);
+        numbers.push(client.take().await?.payload_text().parse()?);
     }
     publishing.await??;
     numbers.sort_unstable();

@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Wire};
 
 /// Topic names that have a special meaning in other protocols, or that brokers are known to mishandle.
-const ODD: [&str; 19] = [
+const UNUSUAL_TOPICS: [&str; 19] = [
     " ",
     "a b",
     "a/b",
@@ -52,7 +52,7 @@ async fn matches(topics: &[&str], filters: &[(&str, &[&str])]) -> Result<()> {
         let mut got = Vec::new();
         loop {
             let message = subscriber.message().await?;
-            ensure!(message.said() == message.topic, "{message:?}");
+            ensure!(message.payload_text() == message.topic, "{message:?}");
             if message.topic == "$end" {
                 break;
             }
@@ -84,11 +84,11 @@ async fn wildcards_match_levels() -> Result<()> {
 }
 
 #[tokio::test]
-async fn odd_names_stay_what_they_are() -> Result<()> {
-    let own: Vec<[&str; 1]> = ODD.iter().map(|topic| [*topic]).collect();
+async fn unusual_topic_names_are_preserved() -> Result<()> {
+    let own: Vec<[&str; 1]> = UNUSUAL_TOPICS.iter().map(|topic| [*topic]).collect();
     let mut filters: Vec<(&str, &[&str])> = own.iter().map(|own| (own[0], &own[..])).collect();
-    filters.push(("#", &ODD));
-    matches(&ODD, &filters).await
+    filters.push(("#", &UNUSUAL_TOPICS));
+    matches(&UNUSUAL_TOPICS, &filters).await
 }
 
 #[tokio::test]
@@ -111,14 +111,14 @@ async fn a_name_may_have_2048_levels() -> Result<()> {
 }
 
 #[tokio::test]
-async fn odd_names_are_kept_for_sessions_and_as_retained() -> Result<()> {
+async fn unusual_topic_names_are_preserved_in_sessions_and_retained_messages() -> Result<()> {
     let broker = Broker::start()?;
-    let login = Login::v5("s").keeping();
+    let login = Login::v5("s").persistent();
     let mut session = login.connect(broker.address()?).await?;
     session.subscribe("#", 1).await?;
     session.disconnect().await?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
-    for topic in ODD {
+    for topic in UNUSUAL_TOPICS {
         publisher
             .publish(&Publish::new(topic, "x").qos(1).retained())
             .await?;
@@ -127,12 +127,12 @@ async fn odd_names_are_kept_for_sessions_and_as_retained() -> Result<()> {
     let mut late = Login::v5("late").connect(broker.address()?).await?;
     late.subscribe("#", 1).await?;
     let mut retained = Vec::new();
-    for topic in ODD {
+    for topic in UNUSUAL_TOPICS {
         assert_eq!(session.take().await?.topic, topic);
         retained.push(late.take().await?.topic);
     }
     retained.sort();
-    let mut wanted = ODD;
+    let mut wanted = UNUSUAL_TOPICS;
     wanted.sort_unstable();
     assert_eq!(retained, wanted);
     Ok(())

@@ -42,24 +42,27 @@ async fn a_password_is_needed() -> Result<()> {
 }
 
 #[tokio::test]
-async fn permissions_hold() -> Result<()> {
+async fn publish_and_subscribe_permissions_are_enforced() -> Result<()> {
     let broker = Broker::start_with(USERS)?;
     let address = broker.address()?;
-    let boss = Login::v5("boss").user("boss", "secret");
-    let mut boss = boss.connect(address).await?;
-    boss.subscribe("#", 1).await?;
+    let admin = Login::v5("boss").user("boss", "secret");
+    let mut admin = admin.connect(address).await?;
+    admin.subscribe("#", 1).await?;
     let sensor = Login::v5("s1").user("sensor", "secret");
     let mut sensor = sensor.connect(address).await?;
     for (topic, code) in [("heat/1", 0), ("heat/secret", 0x87), ("cold", 0x87)] {
         for qos in 1..3 {
-            let answer = sensor.publish(&Publish::new(topic, topic).qos(qos)).await?;
+            let reason_code = sensor.publish(&Publish::new(topic, topic).qos(qos)).await?;
             // Ignore 0x10, "no matching subscribers".
-            ensure!(answer & !0x10 == code, "{topic} at QoS {qos}: {answer:#x}");
+            ensure!(
+                reason_code & !0x10 == code,
+                "{topic} at QoS {qos}: {reason_code:#x}"
+            );
         }
     }
     sensor.publish(&Publish::new("cold", "not this")).await?;
     sensor.publish(&Publish::new("heat/1", "end").qos(1)).await?;
-    assert_eq!(boss.take_until("end").await?, ["heat/1", "heat/1"]);
+    assert_eq!(admin.take_until("end").await?, ["heat/1", "heat/1"]);
     assert_eq!(sensor.subscribe("orders/s1/#", 1).await?, 1);
     for filter in ["orders/s2/x", "orders/#", "#", "heat/1"] {
         let code = sensor.subscribe(filter, 1).await?;
@@ -75,9 +78,9 @@ async fn permissions_hold() -> Result<()> {
 async fn a_will_needs_permission() -> Result<()> {
     let broker = Broker::start_with(USERS)?;
     let address = broker.address()?;
-    let boss = Login::v5("boss").user("boss", "secret");
-    let mut boss = boss.connect(address).await?;
-    boss.subscribe("#", 1).await?;
+    let admin = Login::v5("boss").user("boss", "secret");
+    let mut admin = admin.connect(address).await?;
+    admin.subscribe("#", 1).await?;
     for (topic, is_allowed) in [("cold", false), ("heat/1", true)] {
         let login = Login::v5("s1").user("sensor", "secret");
         let login = login.will(Publish::new(topic, topic).qos(1));
@@ -85,7 +88,7 @@ async fn a_will_needs_permission() -> Result<()> {
         let connected = login.connect(address).await;
         ensure!(connected.is_ok() || !is_allowed, "{topic}: {connected:?}");
     }
-    assert_eq!(boss.take().await?.said(), "heat/1");
+    assert_eq!(admin.take().await?.payload_text(), "heat/1");
     Ok(())
 }
 
@@ -93,11 +96,11 @@ async fn a_will_needs_permission() -> Result<()> {
 async fn a_session_belongs_to_its_user() -> Result<()> {
     let broker = Broker::start_with(USERS)?;
     let address = broker.address()?;
-    let boss = Login::v5("mine").keeping().user("boss", "secret");
-    boss.connect(address).await?.disconnect().await?;
-    let thief = Login::v5("mine").keeping().user("sensor", "secret");
+    let admin = Login::v5("mine").persistent().user("boss", "secret");
+    admin.connect(address).await?.disconnect().await?;
+    let thief = Login::v5("mine").persistent().user("sensor", "secret");
     assert_eq!(thief.refused(address).await?, 0x87);
-    let mut connected = boss.connect(address).await?;
+    let mut connected = admin.connect(address).await?;
     ensure!(connected.session_present, "it is gone");
     assert_eq!(thief.refused(address).await?, 0x87);
     connected.round_trip().await?;
@@ -110,7 +113,7 @@ async fn a_session_belongs_to_its_user() -> Result<()> {
 }
 
 #[tokio::test]
-async fn who_goes_before_the_answer_gives_its_place_back() -> Result<()> {
+async fn disconnecting_before_connack_frees_the_connection_slot() -> Result<()> {
     let users = r#"
 auth:
   accounts: [{ name: A, max_connections: 2 }]
@@ -118,7 +121,7 @@ auth:
 "#;
     let broker = Broker::start_with(users)?;
     let address = broker.address()?;
-    let login = Login::v5("c").user("a", "a").keeping();
+    let login = Login::v5("c").user("a", "a").persistent();
     for _ in 0..20 {
         let mut client = Wire::open(address, Version::V5).await?;
         client.send(login.encode()).await?;

@@ -22,11 +22,11 @@ auth:
 "#;
 
 /// Runs `mainstem user` in `dir`, with `password` on standard input.
-fn user(folder: &Path, arguments: &[&str], password: &str) -> Result<()> {
+fn user(dir: &Path, arguments: &[&str], password: &str) -> Result<()> {
     let mut child = Command::new(std::fs::canonicalize(binaries::broker()?)?)
         .args(["user", "--file", "users.txt"])
         .args(arguments)
-        .current_dir(folder)
+        .current_dir(dir)
         .stdin(Stdio::piped())
         .spawn()?;
     let mut input = child.stdin.take().context("no standard input")?;
@@ -37,11 +37,11 @@ fn user(folder: &Path, arguments: &[&str], password: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn users_come_change_and_go() -> Result<()> {
+async fn reload_applies_added_changed_and_removed_users() -> Result<()> {
     let launch = Launch::serve(&binaries::broker()?, YAML)?.args(["--mqtt-port", "0"]);
-    let folder = launch.folder().to_owned();
-    user(&folder, &["set", "d1", "--role", "device"], "secret")?;
-    user(&folder, &["set", "gone"], "secret")?;
+    let dir = launch.dir().to_owned();
+    user(&dir, &["set", "d1", "--role", "device"], "secret")?;
+    user(&dir, &["set", "gone"], "secret")?;
     let server = launch.start()?;
     let mqtt = address(&server)?;
     let device = Login::v5("c1").user("d1", "secret");
@@ -56,24 +56,24 @@ async fn users_come_change_and_go() -> Result<()> {
     wire::Wire::login(server.nats_address()?, r#""user":"gone","pass":"secret""#).await?;
 
     // An invalid line is logged with its position, and the reload has no effect.
-    let file = folder.join("users.txt");
-    let whole = std::fs::read_to_string(&file)?;
-    std::fs::write(&file, format!("{whole}d2\n"))?;
+    let file = dir.join("users.txt");
+    let contents = std::fs::read_to_string(&file)?;
+    std::fs::write(&file, format!("{contents}d2\n"))?;
     server.signal(Signal::HUP)?;
     server.await_log("users.txt:3:1: user \"d2\" has no password")?;
     device.clone().connect(mqtt).await?;
 
-    user(&folder, &["rm", "gone"], "")?;
-    user(&folder, &["set", "d2"], "other")?;
-    user(&folder, &["set", "d1"], "newer")?;
+    user(&dir, &["rm", "gone"], "")?;
+    user(&dir, &["set", "d2"], "other")?;
+    user(&dir, &["set", "d1"], "newer")?;
     server.signal(Signal::HUP)?;
     server.await_log("Reloaded server configuration")?;
-    assert_eq!(leaving.end().await?, Some(0x87));
+    assert_eq!(leaving.await_close().await?, Some(0x87));
     assert_eq!(device.refused(mqtt).await?, 0x86);
     let d2 = Scram::new("d2", "other");
     let mut wire = Wire::open(mqtt, Version::V5).await?;
     wire.send(d2.login("c2").encode()).await?;
-    d2.answer(&mut wire).await?;
+    d2.respond(&mut wire).await?;
     // Changing the password keeps the user's role.
     let mut first = Login::v5("c1").user("d1", "newer").connect(mqtt).await?;
     assert_eq!(
@@ -84,9 +84,9 @@ async fn users_come_change_and_go() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_empty_file_lets_nobody_in() -> Result<()> {
+async fn an_empty_users_file_rejects_anonymous_clients() -> Result<()> {
     let launch = Launch::serve(&binaries::broker()?, YAML)?.args(["--mqtt-port", "0"]);
-    std::fs::write(launch.folder().join("users.txt"), "# nobody yet\n")?;
+    std::fs::write(launch.dir().join("users.txt"), "# nobody yet\n")?;
     let server = launch.start()?;
     assert_eq!(Login::v5("c").refused(address(&server)?).await?, 0x86);
     Ok(())

@@ -5,7 +5,7 @@ use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire, id};
 use mainstem_tests::server::Signal;
 
 /// Starts a broker and a client that is subscribed to all wills.
-async fn watched() -> Result<(Broker, Wire)> {
+async fn start_with_watcher() -> Result<(Broker, Wire)> {
     let broker = Broker::start()?;
     let mut watcher = Login::v5("watcher").connect(broker.address()?).await?;
     watcher.subscribe("will/#", 1).await?;
@@ -20,24 +20,26 @@ fn with_will(version: Version, name: &str) -> Login {
 
 fn delayed(name: &str, seconds: u32) -> Login {
     let will = Publish::new(&format!("will/{name}"), name).qos(1);
-    Login::v5(name).keeping().will(will.with(id::WILL_DELAY, seconds))
+    Login::v5(name)
+        .persistent()
+        .will(will.with(id::WILL_DELAY, seconds))
 }
 
 #[tokio::test]
-async fn a_lost_connection_has_a_will_and_a_goodbye_has_none() -> Result<()> {
-    let (broker, mut watcher) = watched().await?;
+async fn connection_loss_publishes_the_will_but_disconnect_does_not() -> Result<()> {
+    let (broker, mut watcher) = start_with_watcher().await?;
     for version in Version::ALL {
         let leaves = with_will(version, "leaves").connect(broker.address()?).await?;
         leaves.disconnect().await?;
         drop(with_will(version, "is lost").connect(broker.address()?).await?);
-        assert_eq!(watcher.take().await?.said(), "is lost", "{version:?}");
+        assert_eq!(watcher.take().await?.payload_text(), "is lost", "{version:?}");
     }
     Ok(())
 }
 
 /// The broker's write to the client fails before it has read the client's DISCONNECT.
 #[tokio::test]
-async fn a_goodbye_counts_that_was_not_read_yet() -> Result<()> {
+async fn an_unread_disconnect_cancels_the_will() -> Result<()> {
     let broker = Broker::start_with("limits: { workers: 1 }")?;
     let mut watcher = Login::v5("watcher").connect(broker.address()?).await?;
     watcher.subscribe("will/#", 1).await?;
@@ -58,43 +60,43 @@ async fn a_goodbye_counts_that_was_not_read_yet() -> Result<()> {
             .connect(broker.address()?)
             .await?,
     );
-    assert_eq!(watcher.take().await?.said(), "is lost");
+    assert_eq!(watcher.take().await?.payload_text(), "is lost");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_goodbye_may_ask_for_the_will() -> Result<()> {
-    let (broker, mut watcher) = watched().await?;
+async fn disconnect_can_request_the_will() -> Result<()> {
+    let (broker, mut watcher) = start_with_watcher().await?;
     let client = with_will(Version::V5, "asks").connect(broker.address()?).await?;
     client.disconnect_with(&[4]).await?;
-    assert_eq!(watcher.take().await?.said(), "asks");
+    assert_eq!(watcher.take().await?.payload_text(), "asks");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_client_that_breaks_the_rules_has_a_will() -> Result<()> {
-    let (broker, mut watcher) = watched().await?;
+async fn a_protocol_error_publishes_the_will() -> Result<()> {
+    let (broker, mut watcher) = start_with_watcher().await?;
     let mut client = with_will(Version::V5, "rude").connect(broker.address()?).await?;
     // A malformed SUBSCRIBE: the reserved flag is unset and the body is empty.
     client.send([0x80, 0]).await?;
-    client.end().await?;
-    assert_eq!(watcher.take().await?.said(), "rude");
+    client.await_close().await?;
+    assert_eq!(watcher.take().await?.payload_text(), "rude");
     Ok(())
 }
 
 #[tokio::test]
 async fn a_takeover_sends_the_will() -> Result<()> {
-    let (broker, mut watcher) = watched().await?;
+    let (broker, mut watcher) = start_with_watcher().await?;
     let first = with_will(Version::V5, "twice").connect(broker.address()?).await?;
     Login::v5("twice").connect(broker.address()?).await?;
-    assert_eq!(watcher.take().await?.said(), "twice");
+    assert_eq!(watcher.take().await?.payload_text(), "twice");
     drop(first);
     Ok(())
 }
 
 #[tokio::test]
-async fn a_will_is_a_message_like_any_other() -> Result<()> {
-    let (broker, mut watcher) = watched().await?;
+async fn a_will_keeps_its_properties_and_can_be_retained() -> Result<()> {
+    let (broker, mut watcher) = start_with_watcher().await?;
     let will = Publish::new("will/x", [0, 255])
         .qos(1)
         .retained()
@@ -118,14 +120,14 @@ async fn a_will_is_a_message_like_any_other() -> Result<()> {
 
 /// Another client's will, with a longer delay, serves as the timer.
 #[tokio::test]
-async fn who_returns_in_time_takes_a_delayed_will_back() -> Result<()> {
-    let (broker, mut watcher) = watched().await?;
+async fn reconnecting_within_the_delay_cancels_the_will() -> Result<()> {
+    let (broker, mut watcher) = start_with_watcher().await?;
     let returns = delayed("returns", 1);
     drop(returns.connect(broker.address()?).await?);
     let returned = returns.connect(broker.address()?).await?;
     ensure!(returned.session_present, "no session");
     drop(delayed("stays away", 3).connect(broker.address()?).await?);
-    assert_eq!(watcher.take().await?.said(), "stays away");
+    assert_eq!(watcher.take().await?.payload_text(), "stays away");
     Ok(())
 }
 
@@ -133,7 +135,7 @@ async fn who_returns_in_time_takes_a_delayed_will_back() -> Result<()> {
 async fn no_local_applies_to_the_will() -> Result<()> {
     const NO_LOCAL: u8 = 4;
     let broker = Broker::start()?;
-    let login = Login::v5("c").keeping().will(Publish::new("a", "will").qos(1));
+    let login = Login::v5("c").persistent().will(Publish::new("a", "will").qos(1));
     login
         .connect(broker.address()?)
         .await?
@@ -142,6 +144,6 @@ async fn no_local_applies_to_the_will() -> Result<()> {
     let mut returned = login.connect(broker.address()?).await?;
     let mut other = Login::v5("o").connect(broker.address()?).await?;
     other.publish(&Publish::new("a", "other").qos(1)).await?;
-    assert_eq!(returned.take().await?.said(), "other");
+    assert_eq!(returned.take().await?.payload_text(), "other");
     Ok(())
 }

@@ -5,30 +5,30 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::package_folder;
+use mainstem_tests::package_dir;
 use mainstem_tests::server::{Launch, Signal};
 use serde_json::json;
 use tempfile::TempDir;
 
 /// Environment variable with the output directory of `make package`.
-const PACKAGES: &str = "MAINSTEM_PACKAGES";
+const PACKAGES_DIR_VAR: &str = "MAINSTEM_PACKAGES";
 
 fn packages() -> Result<PathBuf> {
-    let folder = std::env::var_os(PACKAGES).with_context(|| format!("{PACKAGES} is not set"))?;
-    Ok(folder.into())
+    let dir = std::env::var_os(PACKAGES_DIR_VAR).with_context(|| format!("{PACKAGES_DIR_VAR} is not set"))?;
+    Ok(dir.into())
 }
 
 /// Returns the only package whose file name has this prefix and suffix.
-fn package(begin: &str, end: &str) -> Result<PathBuf> {
+fn package(prefix: &str, suffix: &str) -> Result<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(packages()?)? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with(begin) && name.ends_with(end) {
+        if name.starts_with(prefix) && name.ends_with(suffix) {
             found.push(path);
         }
     }
-    ensure!(found.len() == 1, "{begin}...{end}: {found:?}");
+    ensure!(found.len() == 1, "{prefix}...{suffix}: {found:?}");
     found.pop().context("there is one")
 }
 
@@ -49,16 +49,16 @@ struct Unpacked(TempDir);
 
 impl Unpacked {
     fn new() -> Result<Self> {
-        let folder = TempDir::new()?;
+        let dir = TempDir::new()?;
         let tar = ["--extract", "--strip-components=1", "--file"];
         output(
             Command::new("tar")
                 .args(tar)
                 .arg(package("mainstem-", ".tar.gz")?)
                 .arg("-C")
-                .arg(folder.path()),
+                .arg(dir.path()),
         )?;
-        Ok(Self(folder))
+        Ok(Self(dir))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -68,8 +68,8 @@ impl Unpacked {
 
 #[test]
 #[ignore = "needs packages: make test-package"]
-fn the_debian_package_lives_under_systemd() -> Result<()> {
-    let scripts = package_folder().join("tests/package");
+fn the_debian_package_runs_under_systemd() -> Result<()> {
+    let scripts = package_dir().join("tests/package");
     let shared = TempDir::new()?;
     let package = package("mainstem_", ".deb")?;
     std::fs::copy(
@@ -87,7 +87,7 @@ fn the_debian_package_lives_under_systemd() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs packages: make test-package"]
-async fn the_tarball_keeps_a_stream() -> Result<()> {
+async fn the_tarball_binary_persists_a_stream() -> Result<()> {
     let unpacked = Unpacked::new()?;
     let mut server = Launch::serve(&unpacked.path("bin/mainstem"), "")?.start()?;
     let mut api = Api::open(&server).await?;
@@ -101,11 +101,11 @@ async fn the_tarball_keeps_a_stream() -> Result<()> {
 
 #[test]
 #[ignore = "needs packages: make test-package"]
-fn debug_information_is_beside_the_program() -> Result<()> {
+fn debug_information_is_in_a_separate_file() -> Result<()> {
     let unpacked = Unpacked::new()?;
     let program = unpacked.path("bin/mainstem");
     let debug = package("mainstem-", ".debug")?;
-    let read = |what: &str, file: &Path| output(Command::new("objdump").arg(what).arg(file));
+    let read = |flag: &str, file: &Path| output(Command::new("objdump").arg(flag).arg(file));
     let sections = read("--section-headers", &program)?;
     ensure!(!sections.contains(".debug_info"), "{sections}");
     ensure!(read("--section-headers", &debug)?.contains(".debug_info"));
@@ -122,7 +122,7 @@ fn debug_information_is_beside_the_program() -> Result<()> {
 
 #[test]
 #[ignore = "needs packages: make test-package"]
-fn rocksdb_has_the_processor_make_its_checksums() -> Result<()> {
+fn rocksdb_uses_hardware_crc32c() -> Result<()> {
     let symbols = output(
         Command::new("sh")
             .args(["-c", "nm ./*.debug"])

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use mainstem_tests::clients::natscli;
-use mainstem_tests::server::{PATIENCE, Server, Signal};
+use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::stomp::{Client, Frame, address, start, start_cluster};
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
@@ -13,20 +13,20 @@ fn connect(server: &Server) -> Result<Client> {
     Client::connect(address(server)?)
 }
 
-fn send(client: &mut Client, queue: &str, told: Headers<'_>, body: &str) -> Result<()> {
-    client.ask("SEND", &[&[("destination", queue)], told].concat(), body)
+fn send(client: &mut Client, queue: &str, arguments: Headers<'_>, body: &str) -> Result<()> {
+    client.send_with_receipt("SEND", &[&[("destination", queue)], arguments].concat(), body)
 }
 
-fn fill(client: &mut Client, queue: &str, told: Headers<'_>, count: usize) -> Result<()> {
-    (1..=count).try_for_each(|number| send(client, queue, told, &number.to_string()))
+fn fill(client: &mut Client, queue: &str, arguments: Headers<'_>, count: usize) -> Result<()> {
+    (1..=count).try_for_each(|number| send(client, queue, arguments, &number.to_string()))
 }
 
-fn names(message: &Frame, names: [&str; 3]) -> String {
+fn header_values(message: &Frame, names: [&str; 3]) -> String {
     names.map(|name| message.header(name)).join(" ")
 }
 
 #[test]
-fn a_queue_stays_what_it_was_told_to_be() -> Result<()> {
+fn queue_arguments_persist_and_mismatches_are_refused() -> Result<()> {
     let mut server = start("")?;
     send(
         &mut connect(&server)?,
@@ -35,7 +35,7 @@ fn a_queue_stays_what_it_was_told_to_be() -> Result<()> {
         "a",
     )?;
     server.restart(Signal::KILL)?;
-    for (told, why) in [
+    for (arguments, expected_error) in [
         (
             ("x-message-ttl", "5"),
             "inequivalent arg 'x-message-ttl' for queue 'q': received the value '5' but current is the value '600000'",
@@ -54,8 +54,11 @@ fn a_queue_stays_what_it_was_told_to_be() -> Result<()> {
         ),
     ] {
         let mut client = connect(&server)?;
-        client.send("SEND", &[("destination", "/queue/q"), told], "")?;
-        assert_eq!(client.error()?.header("message").replace("\\c", ":"), why);
+        client.send("SEND", &[("destination", "/queue/q"), arguments], "")?;
+        assert_eq!(
+            client.error()?.header("message").replace("\\c", ":"),
+            expected_error
+        );
     }
     let mut client = connect(&server)?;
     client.subscribe("0", "/queue/q", "auto", &[])?;
@@ -64,12 +67,12 @@ fn a_queue_stays_what_it_was_told_to_be() -> Result<()> {
 }
 
 #[test]
-fn urgent_messages_go_first() -> Result<()> {
+fn higher_priorities_are_delivered_first() -> Result<()> {
     let server = start("")?;
     let mut client = connect(&server)?;
     for (priority, body) in [("0", "a"), ("4", "b"), ("9", "c"), ("4", "d")] {
-        let told = [("x-max-priority", "5"), ("priority", priority)];
-        send(&mut client, "/queue/q", &told, body)?;
+        let arguments = [("x-max-priority", "5"), ("priority", priority)];
+        send(&mut client, "/queue/q", &arguments, body)?;
     }
     client.subscribe("0", "/queue/q", "auto", &[])?;
     assert_eq!(client.bodies(4)?, ["c", "b", "d", "a"]);
@@ -77,7 +80,7 @@ fn urgent_messages_go_first() -> Result<()> {
 }
 
 #[test]
-fn a_log_is_read_from_where_its_reader_likes() -> Result<()> {
+fn a_stream_queue_is_read_from_the_requested_offset() -> Result<()> {
     let mut server = start("")?;
     fill(
         &mut connect(&server)?,
@@ -88,18 +91,18 @@ fn a_log_is_read_from_where_its_reader_likes() -> Result<()> {
     server.restart(Signal::KILL)?;
     let mut client = connect(&server)?;
     for (offset, first) in [("first", 1), ("offset=2", 3), ("last", 5), ("1h", 1)] {
-        let told = [("x-stream-offset", offset), ("prefetch-count", "2")];
-        client.subscribe(offset, "/queue/q", "client", &told)?;
+        let arguments = [("x-stream-offset", offset), ("prefetch-count", "2")];
+        client.subscribe(offset, "/queue/q", "client", &arguments)?;
         for number in first..=5 {
             let message = client.message()?;
-            let place = (number - 1).to_string();
+            let expected_offset = (number - 1).to_string();
             assert_eq!(
                 (&*message.body, message.header("x-stream-offset")),
-                (&*number.to_string(), &*place)
+                (&*number.to_string(), &*expected_offset)
             );
-            client.ask("ACK", &[("id", message.header("ack"))], "")?;
+            client.send_with_receipt("ACK", &[("id", message.header("ack"))], "")?;
         }
-        client.ask("UNSUBSCRIBE", &[("id", offset)], "")?;
+        client.send_with_receipt("UNSUBSCRIBE", &[("id", offset)], "")?;
     }
     client.send(
         "SUBSCRIBE",
@@ -115,7 +118,7 @@ fn a_log_is_read_from_where_its_reader_likes() -> Result<()> {
 }
 
 #[test]
-fn the_first_messages_make_room() -> Result<()> {
+fn max_length_drops_the_oldest_messages() -> Result<()> {
     let server = start("")?;
     let mut client = connect(&server)?;
     fill(&mut client, "/queue/q", &[("x-max-length", "3")], 10)?;
@@ -124,7 +127,7 @@ fn the_first_messages_make_room() -> Result<()> {
     let last = client.message()?;
     // Unacknowledged deliveries do not count toward the length limit.
     fill(&mut client, "/queue/q", &[], 4)?;
-    client.ask("ACK", &[("id", last.header("ack"))], "")?;
+    client.send_with_receipt("ACK", &[("id", last.header("ack"))], "")?;
     assert_eq!(
         (&*last.body, client.bodies(3)?),
         ("10", vec!["2".into(), "3".into(), "4".into()])
@@ -135,9 +138,9 @@ fn the_first_messages_make_room() -> Result<()> {
 #[test]
 fn a_full_queue_refuses_messages() -> Result<()> {
     let server = start("")?;
-    let told = [("x-max-length", "2"), ("x-overflow", "reject-publish")];
+    let arguments = [("x-max-length", "2"), ("x-overflow", "reject-publish")];
     let mut client = connect(&server)?;
-    fill(&mut client, "/queue/q", &told, 2)?;
+    fill(&mut client, "/queue/q", &arguments, 2)?;
     // Without a `receipt` header, the message is dropped silently.
     client.send("SEND", &[("destination", "/queue/q")], "lost")?;
     client.put("/queue/other", "")?;
@@ -153,7 +156,7 @@ fn a_full_queue_refuses_messages() -> Result<()> {
     client.subscribe("0", "/queue/q", "client", &[])?;
     assert_eq!(client.message()?.body, "1");
     let last = client.message()?;
-    client.ask("ACK", &[("id", last.header("ack"))], "")?;
+    client.send_with_receipt("ACK", &[("id", last.header("ack"))], "")?;
     assert_eq!(last.body, "2");
     client.put("/queue/q", "room")?;
     assert_eq!(client.message()?.body, "room");
@@ -162,16 +165,16 @@ fn a_full_queue_refuses_messages() -> Result<()> {
 
 /// Messages wait in a queue without consumers, and are dead-lettered to the work queue when they expire.
 #[test]
-fn a_queue_without_readers_is_a_delay() -> Result<()> {
+fn ttl_with_dead_lettering_delays_messages() -> Result<()> {
     let mut server = start("")?;
-    let told = [
+    let arguments = [
         ("x-message-ttl", "1500"),
         ("x-dead-letter-exchange", ""),
         ("x-dead-letter-routing-key", "work"),
     ];
     let mut client = connect(&server)?;
     client.subscribe("0", "/queue/work", "auto", &[])?;
-    fill(&mut client, "/queue/wait", &told, 3)?;
+    fill(&mut client, "/queue/wait", &arguments, 3)?;
     client.stays_silent(Duration::from_millis(100))?;
     let late = client.message()?;
     assert_eq!(late.body, "1");
@@ -180,9 +183,9 @@ fn a_queue_without_readers_is_a_delay() -> Result<()> {
         "x-first-death-reason",
         "x-first-death-exchange",
     ];
-    assert_eq!(names(&late, first), "wait expired ");
+    assert_eq!(header_values(&late, first), "wait expired ");
     assert_eq!(client.bodies(2)?, ["2", "3"]);
-    client.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
+    client.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
     fill(&mut client, "/queue/wait", &[], 300)?;
     server.restart(Signal::KILL)?;
     let mut client = connect(&server)?;
@@ -193,19 +196,19 @@ fn a_queue_without_readers_is_a_delay() -> Result<()> {
 }
 
 #[test]
-fn a_message_says_how_long_it_waits() -> Result<()> {
+fn per_message_expiration_dead_letters_the_message() -> Result<()> {
     let server = start("")?;
     // Declare the target first: dead letters for a queue that does not exist are dropped.
     let mut reader = connect(&server)?;
     reader.subscribe("0", "/queue/dead", "auto", &[])?;
-    let told = [
+    let arguments = [
         ("x-dead-letter-exchange", ""),
         ("x-dead-letter-routing-key", "dead"),
     ];
     send(
         &mut connect(&server)?,
         "/queue/q",
-        &[&told[..], &[("expiration", "50")]].concat(),
+        &[&arguments[..], &[("expiration", "50")]].concat(),
         "short",
     )?;
     let dead = reader.message()?;
@@ -248,24 +251,24 @@ fn rounds_of_a_retry_loop_are_counted() -> Result<()> {
             "round {round}: {deaths}"
         );
         assert_eq!(message.header("x-first-death-queue"), "retry");
-        client.ask("NACK", &[("id", message.header("ack")), ("requeue", "false")], "")?;
+        client.send_with_receipt("NACK", &[("id", message.header("ack")), ("requeue", "false")], "")?;
     }
     Ok(())
 }
 
 #[test]
-fn a_message_that_kills_its_clients_is_given_up() -> Result<()> {
+fn a_poison_message_is_dead_lettered_at_the_delivery_limit() -> Result<()> {
     let server = start("")?;
-    let told = [
+    let arguments = [
         ("x-delivery-limit", "2"),
         ("x-dead-letter-exchange", ""),
         ("x-dead-letter-routing-key", "dead"),
     ];
     let mut reader = connect(&server)?;
     reader.subscribe("0", "/queue/dead", "auto", &[])?;
-    reader.ask(
+    reader.send_with_receipt(
         "SEND",
-        &[&[("destination", "/queue/q")], &told[..]].concat(),
+        &[&[("destination", "/queue/q")], &arguments[..]].concat(),
         "poison",
     )?;
     for before in ["", "1", "2"] {
@@ -280,7 +283,7 @@ fn a_message_that_kills_its_clients_is_given_up() -> Result<()> {
         "x-last-death-exchange",
     ];
     assert_eq!(
-        (&*dead.body, &*names(&dead, last)),
+        (&*dead.body, &*header_values(&dead, last)),
         ("poison", "q delivery_limit ")
     );
     Ok(())
@@ -288,23 +291,23 @@ fn a_message_that_kills_its_clients_is_given_up() -> Result<()> {
 
 /// Dead letters stay in the source queue while the target queue is full.
 #[test]
-fn dead_letters_are_not_lost_on_their_way() -> Result<()> {
+fn dead_letters_wait_for_a_full_target_queue() -> Result<()> {
     let server = start("")?;
     let mut client = connect(&server)?;
     let small = [("x-max-length", "1"), ("x-overflow", "reject-publish")];
     send(&mut client, "/queue/dead", &small, "first")?;
-    let told = [
+    let arguments = [
         ("x-max-length", "1"),
         ("x-dead-letter-exchange", ""),
         ("x-dead-letter-routing-key", "dead"),
     ];
-    fill(&mut client, "/queue/q", &told, 4)?;
+    fill(&mut client, "/queue/q", &arguments, 4)?;
     let mut reader = connect(&server)?;
     reader.subscribe("0", "/queue/dead", "client", &[("prefetch-count", "1")])?;
     for body in ["first", "1", "2", "3"] {
         let message = reader.message()?;
         assert_eq!(message.body, body);
-        reader.ask("ACK", &[("id", message.header("ack"))], "")?;
+        reader.send_with_receipt("ACK", &[("id", message.header("ack"))], "")?;
     }
     reader.subscribe("1", "/queue/q", "auto", &[])?;
     assert_eq!(reader.message()?.body, "4");
@@ -312,34 +315,34 @@ fn dead_letters_are_not_lost_on_their_way() -> Result<()> {
 }
 
 #[test]
-fn a_queue_that_nobody_uses_goes() -> Result<()> {
+fn an_unused_queue_expires() -> Result<()> {
     let server = start("")?;
-    let told = [("x-expires", "300")];
+    let arguments = [("x-expires", "300")];
     let mut reader = connect(&server)?;
-    reader.subscribe("0", "/queue/q", "auto", &told)?;
+    reader.subscribe("0", "/queue/q", "auto", &arguments)?;
     reader.stays_silent(Duration::from_millis(1500))?;
     reader.put("/amq/queue/q", "still here")?;
     assert_eq!(reader.message()?.body, "still here");
-    reader.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
+    reader.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
     let mut list = natscli(&format!("nats://{}", server.nats_address()?))?;
     list.args(["stream", "ls", "-a", "-n"]);
     let began = Instant::now();
     while String::from_utf8_lossy(&list.output()?.stdout).contains("$QUEUE_q") {
-        ensure!(began.elapsed() < PATIENCE, "it is still there");
+        ensure!(began.elapsed() < WAIT_TIMEOUT, "it is still there");
     }
     Ok(())
 }
 
 #[test]
-fn one_client_reads_at_a_time() -> Result<()> {
+fn only_the_single_active_consumer_receives_messages() -> Result<()> {
     let server = start("")?;
-    let told = [("x-single-active-consumer", "true")];
+    let arguments = [("x-single-active-consumer", "true")];
     let mut clients = [connect(&server)?, connect(&server)?];
     for client in &mut clients {
-        client.subscribe("0", "/queue/q", "client-individual", &told)?;
+        client.subscribe("0", "/queue/q", "client-individual", &arguments)?;
     }
     let [mut first, mut second] = clients;
-    fill(&mut connect(&server)?, "/queue/q", &told, 4)?;
+    fill(&mut connect(&server)?, "/queue/q", &arguments, 4)?;
     assert_eq!(first.bodies(4)?, ["1", "2", "3", "4"]);
     second.stays_silent(Duration::from_millis(200))?;
     drop(first);
@@ -349,9 +352,9 @@ fn one_client_reads_at_a_time() -> Result<()> {
 
 /// Messages that are in the delay queue when nodes are killed are delivered exactly once after they expire.
 #[test]
-fn a_delay_is_kept_when_nodes_die() -> Result<()> {
+fn delayed_messages_survive_node_crashes() -> Result<()> {
     let mut nodes = start_cluster()?;
-    let told = [
+    let arguments = [
         ("x-message-ttl", "2000"),
         ("x-dead-letter-exchange", ""),
         ("x-dead-letter-routing-key", "work"),
@@ -363,7 +366,7 @@ fn a_delay_is_kept_when_nodes_die() -> Result<()> {
             send(
                 &mut client,
                 "/queue/wait",
-                &told,
+                &arguments,
                 &format!("{victim}.{number:02}"),
             )?;
         }

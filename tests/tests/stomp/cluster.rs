@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::server::{PATIENCE, Server, Signal};
+use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::stomp::{Client, address, start_cluster};
 use serde_json::Value;
 
 #[test]
-fn a_queue_is_at_every_node() -> Result<()> {
+fn a_queue_is_usable_from_every_node() -> Result<()> {
     let nodes = start_cluster()?;
     let connect = |node: &_| Client::connect(address(node)?);
     let mut clients: Vec<Client> = nodes.iter().map(connect).collect::<Result<_>>()?;
@@ -25,15 +25,15 @@ fn a_queue_is_at_every_node() -> Result<()> {
             clients[sender].put("/queue/q", &body)?;
             let message = clients[reader].message()?;
             assert_eq!(message.body, body);
-            clients[reader].ask("ACK", &[("id", message.header("ack"))], "")?;
+            clients[reader].send_with_receipt("ACK", &[("id", message.header("ack"))], "")?;
         }
-        clients[reader].ask("UNSUBSCRIBE", &[("id", "0")], "")?;
+        clients[reader].send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
     }
     Ok(())
 }
 
 /// Time for which a client holds unacknowledged messages before its node is killed.
-const HELD: Duration = Duration::from_millis(1500);
+const HOLD_TIME: Duration = Duration::from_millis(1500);
 
 /// Subscribes to `>` over NATS, as a user inspecting traffic would.
 fn watch_all(node: &Server) -> Result<TcpStream> {
@@ -49,7 +49,7 @@ fn watch_all(node: &Server) -> Result<TcpStream> {
 
 /// Kills a different node in each round, so that one round kills the queue's leader.
 #[test]
-fn nothing_acknowledged_is_lost_with_a_node_and_nothing_waits_for_one_that_is_gone() -> Result<()> {
+fn node_loss_keeps_acks_and_redelivers_unacknowledged_messages() -> Result<()> {
     for victim in 0..3 {
         let mut nodes = start_cluster()?;
         let _watching = nodes.iter().map(watch_all).collect::<Result<Vec<_>>>()?;
@@ -58,15 +58,15 @@ fn nothing_acknowledged_is_lost_with_a_node_and_nothing_waits_for_one_that_is_go
         for number in 0..100 {
             on_victim.put("/queue/q", &number.to_string())?;
         }
-        let mut done = HashSet::new();
+        let mut acked = HashSet::new();
         for _ in 0..5 {
             let message = on_victim.message()?;
-            on_victim.ask("ACK", &[("id", message.header("ack"))], "")?;
-            done.insert(message.body);
+            on_victim.send_with_receipt("ACK", &[("id", message.header("ack"))], "")?;
+            acked.insert(message.body);
         }
         // Fill the prefetch window, and wait until the queue has recorded the deliveries.
         on_victim.bodies(10)?;
-        on_victim.stays_silent(HELD)?;
+        on_victim.stays_silent(HOLD_TIME)?;
         drop(nodes.remove(victim));
         let mut other = Client::connect(address(&nodes[0])?)?;
         other.subscribe("0", "/queue/q", "client-individual", &[])?;
@@ -75,8 +75,8 @@ fn nothing_acknowledged_is_lost_with_a_node_and_nothing_waits_for_one_that_is_go
             let message = other
                 .message()
                 .with_context(|| format!("{} of 95 came", left.len()))?;
-            assert!(!done.contains(&message.body), "{message:?} was acknowledged");
-            other.ask("ACK", &[("id", message.header("ack"))], "")?;
+            assert!(!acked.contains(&message.body), "{message:?} was acknowledged");
+            other.send_with_receipt("ACK", &[("id", message.header("ack"))], "")?;
             left.insert(message.body);
         }
     }
@@ -85,67 +85,70 @@ fn nothing_acknowledged_is_lost_with_a_node_and_nothing_waits_for_one_that_is_go
 
 /// Message bodies by state, as observed by the clients.
 #[derive(Default)]
-struct Ledger {
+struct History {
     /// Messages whose SEND got a receipt.
     sent: HashSet<String>,
-    got: HashSet<String>,
+    received: HashSet<String>,
     /// Messages whose ACK got a receipt.
-    done: HashSet<String>,
+    acked: HashSet<String>,
 }
 
 /// State shared by the producer and consumer threads of the three nodes.
 struct Load {
     addresses: Mutex<Vec<SocketAddr>>,
-    ledger: Mutex<Ledger>,
+    history: Mutex<History>,
     changed: Condvar,
-    is_sent: AtomicBool,
-    is_over: AtomicBool,
+    stop_producers: AtomicBool,
+    stop_consumers: AtomicBool,
 }
 
 impl Load {
-    fn connect(&self, at: usize) -> Result<Client> {
-        let address = self.addresses.lock().unwrap()[at];
+    fn connect(&self, node_index: usize) -> Result<Client> {
+        let address = self.addresses.lock().unwrap()[node_index];
         Client::connect(address)
     }
 
-    fn note(&self, what: impl FnOnce(&mut Ledger)) {
-        what(&mut self.ledger.lock().unwrap());
+    fn record(&self, update: impl FnOnce(&mut History)) {
+        update(&mut self.history.lock().unwrap());
         self.changed.notify_all();
     }
 
-    fn until(&self, what: &str, holds: impl Fn(&Ledger) -> bool) -> Result<()> {
-        let ledger = self.ledger.lock().unwrap();
+    fn until(&self, description: &str, condition: impl Fn(&History) -> bool) -> Result<()> {
+        let history = self.history.lock().unwrap();
         let waited = self
             .changed
-            .wait_timeout_while(ledger, PATIENCE, |ledger| !holds(ledger));
-        ensure!(!waited.unwrap().1.timed_out(), "waited in vain until {what}");
+            .wait_timeout_while(history, WAIT_TIMEOUT, |history| !condition(history));
+        ensure!(
+            !waited.unwrap().1.timed_out(),
+            "waited in vain until {description}"
+        );
         Ok(())
     }
 
-    fn produce(&self, at: usize) {
-        let mut bodies = (0..).map(|number| format!("{at}.{number}"));
-        while !self.is_sent.load(Ordering::Relaxed) {
-            let Ok(mut client) = self.connect(at) else {
+    fn produce(&self, node_index: usize) {
+        let mut bodies = (0..).map(|number| format!("{node_index}.{number}"));
+        while !self.stop_producers.load(Ordering::Relaxed) {
+            let Ok(mut client) = self.connect(node_index) else {
                 continue;
             };
-            while !self.is_sent.load(Ordering::Relaxed)
+            while !self.stop_producers.load(Ordering::Relaxed)
                 && let Some(body) = bodies.next()
                 && client.put("/queue/load", &body).is_ok()
             {
-                self.note(|ledger| ledger.sent.extend([body]));
+                self.record(|history| history.sent.extend([body]));
             }
         }
     }
 
-    fn consume(&self, at: usize) {
-        while !self.is_over.load(Ordering::Relaxed) {
+    fn consume(&self, node_index: usize) {
+        while !self.stop_consumers.load(Ordering::Relaxed) {
             // Errors are expected, because the node may have been killed.
-            let _ = self.consume_once(at);
+            let _ = self.consume_once(node_index);
         }
     }
 
-    fn consume_once(&self, at: usize) -> Result<()> {
-        let mut client = self.connect(at)?;
+    fn consume_once(&self, node_index: usize) -> Result<()> {
+        let mut client = self.connect(node_index)?;
         client.subscribe(
             "0",
             "/queue/load",
@@ -157,51 +160,53 @@ impl Load {
             if message.body == "end" {
                 return Ok(());
             }
-            self.note(|ledger| ledger.got.extend([message.body.clone()]));
-            client.ask("ACK", &[("id", message.header("ack"))], "")?;
-            self.note(|ledger| ledger.done.extend([message.body]));
+            self.record(|history| history.received.extend([message.body.clone()]));
+            client.send_with_receipt("ACK", &[("id", message.header("ack"))], "")?;
+            self.record(|history| history.acked.extend([message.body]));
         }
     }
 
     /// Kills and restarts the nodes in turn, waiting after each until messages flow again.
     fn kill(&self, nodes: &mut [Server]) -> Result<()> {
         for victim in [0, 1, 2, 0] {
-            let before = self.ledger.lock().unwrap().done.len();
+            let before = self.history.lock().unwrap().acked.len();
             nodes[victim].restart(Signal::KILL)?;
             self.addresses.lock().unwrap()[victim] = address(&nodes[victim])?;
-            self.until("messages go on", |ledger| ledger.done.len() > before + 200)?;
+            self.until("messages go on", |history| history.acked.len() > before + 200)?;
         }
         Ok(())
     }
 }
 
 #[test]
-fn nodes_that_are_killed_under_load_lose_nothing_and_bring_nothing_back() -> Result<()> {
+fn crashes_under_load_lose_no_messages_or_acks() -> Result<()> {
     let mut nodes = start_cluster()?;
     let load = Load {
         addresses: Mutex::new(nodes.iter().map(address).collect::<Result<_>>()?),
-        ledger: Mutex::default(),
+        history: Mutex::default(),
         changed: Condvar::new(),
-        is_sent: AtomicBool::new(false),
-        is_over: AtomicBool::new(false),
+        stop_producers: AtomicBool::new(false),
+        stop_consumers: AtomicBool::new(false),
     };
     std::thread::scope(|scope| -> Result<()> {
         let load = &load;
-        let producers: Vec<_> = (0..3).map(|at| scope.spawn(move || load.produce(at))).collect();
-        for at in 0..3 {
-            scope.spawn(move || load.consume(at));
+        let producers: Vec<_> = (0..3)
+            .map(|node_index| scope.spawn(move || load.produce(node_index)))
+            .collect();
+        for node_index in 0..3 {
+            scope.spawn(move || load.consume(node_index));
         }
         let mut outcome = load.kill(&mut nodes);
-        load.is_sent.store(true, Ordering::Relaxed);
+        load.stop_producers.store(true, Ordering::Relaxed);
         for producer in producers {
             producer.join().unwrap();
         }
         if outcome.is_ok() {
-            outcome = load.until("all that was sent has come", |ledger| {
-                ledger.sent.is_subset(&ledger.got)
+            outcome = load.until("all that was sent has come", |history| {
+                history.sent.is_subset(&history.received)
             });
         }
-        load.is_over.store(true, Ordering::Relaxed);
+        load.stop_consumers.store(true, Ordering::Relaxed);
         // Send one end marker for each waiting consumer.
         let mut last = load.connect(0)?;
         (0..3).try_for_each(|_| last.put("/queue/load", "end"))?;
@@ -217,7 +222,7 @@ fn nodes_that_are_killed_under_load_lose_nothing_and_bring_nothing_back() -> Res
 }
 
 /// Queue readers check for a new leader every 500 ms, so after this delay they have sent it a pull request.
-const LOOKED: Duration = Duration::from_millis(600);
+const LEADER_CHECK_DELAY: Duration = Duration::from_millis(600);
 
 #[tokio::test]
 async fn a_new_leader_keeps_an_auto_delete_queue_that_was_declared_again() -> Result<()> {
@@ -227,8 +232,8 @@ async fn a_new_leader_keeps_an_auto_delete_queue_that_was_declared_again() -> Re
     let mut operator = Api::open(&nodes[0]).await?;
     let auto_delete = ("auto-delete", "true");
     consumer.subscribe("0", "/queue/q", "auto", &[auto_delete])?;
-    consumer.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
-    producer.ask("SEND", &[("destination", "/queue/q"), auto_delete], "kept")?;
+    consumer.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
+    producer.send_with_receipt("SEND", &[("destination", "/queue/q"), auto_delete], "kept")?;
     // The step-down may be refused while the new cluster is transferring leadership itself.
     operator
         .call("STREAM.LEADER.STEPDOWN.$QUEUE_q", &Value::Null)
@@ -239,22 +244,22 @@ async fn a_new_leader_keeps_an_auto_delete_queue_that_was_declared_again() -> Re
 }
 
 #[tokio::test]
-async fn who_waits_while_the_lead_is_handed_over_gets_each_message_for_the_first_time() -> Result<()> {
+async fn leadership_transfer_does_not_mark_new_messages_redelivered() -> Result<()> {
     let nodes = start_cluster()?;
     let mut client = Client::connect(address(&nodes[0])?)?;
     client.subscribe("0", "/queue/q", "client-individual", &[("prefetch-count", "1")])?;
     let mut operator = Api::open(&nodes[0]).await?;
     for _ in 0..4 {
         operator
-            .done("STREAM.LEADER.STEPDOWN.$QUEUE_q", &Value::Null)
+            .call_ok("STREAM.LEADER.STEPDOWN.$QUEUE_q", &Value::Null)
             .await?;
-        client.stays_silent(LOOKED)?;
+        client.stays_silent(LEADER_CHECK_DELAY)?;
         let bodies = ["a", "b", "c"];
         bodies.iter().try_for_each(|body| client.put("/queue/q", body))?;
         for body in bodies {
             let message = client.message()?;
             assert_eq!((&*message.body, message.header("redelivered")), (body, "false"));
-            client.ask("ACK", &[("id", message.header("ack"))], "")?;
+            client.send_with_receipt("ACK", &[("id", message.header("ack"))], "")?;
         }
     }
     Ok(())

@@ -34,7 +34,7 @@ fn nack_and_prefetch_work_on_queues_and_topics() -> Result<()> {
                 ],
                 [body, redelivered, target]
             );
-            client.ask("NACK", &[("id", message.header("ack")), ("requeue", requeue)], "")?;
+            client.send_with_receipt("NACK", &[("id", message.header("ack")), ("requeue", requeue)], "")?;
         }
     }
     Ok(())
@@ -46,7 +46,7 @@ fn the_first_of_repeated_headers_counts() -> Result<()> {
     let mut client = connect(&server)?;
     for target in ["/queue/q", "/topic/t"] {
         client.subscribe(target, target, "auto", &[])?;
-        client.ask(
+        client.send_with_receipt(
             "SEND",
             &[
                 ("destination", target),
@@ -72,13 +72,13 @@ fn long_headers_are_stored() -> Result<()> {
     let mut client = connect(&server)?;
     client.subscribe("0", "/queue/q", "auto", &[])?;
     let long = ["a", "b", "c", "d", "e"].map(|name| (name, &*value));
-    client.ask("SEND", &[&long[..], &[("destination", "/queue/q")]].concat(), "")?;
+    client.send_with_receipt("SEND", &[&long[..], &[("destination", "/queue/q")]].concat(), "")?;
     assert_eq!(client.message()?.header("e"), value);
     Ok(())
 }
 
 #[test]
-fn a_shared_queue_goes_with_its_last_subscriber() -> Result<()> {
+fn a_shared_queue_is_deleted_with_its_last_subscriber() -> Result<()> {
     let server = start("")?;
     for (target, header) in [
         ("/topic/t", ("x-queue-name", "q")),
@@ -98,7 +98,7 @@ fn a_shared_queue_goes_with_its_last_subscriber() -> Result<()> {
             bodies.push(client.message()?.body);
         }
         for client in &mut clients {
-            client.ask("DISCONNECT", &[], "")?;
+            client.send_with_receipt("DISCONNECT", &[], "")?;
         }
         bodies.sort();
         assert_eq!(bodies, ["1", "2"]);
@@ -116,8 +116,8 @@ fn temporary_queues_follow_their_client_to_another_node() -> Result<()> {
     // Several queues, so that different nodes lead them.
     for queue in ["/queue/a", "/queue/b", "/queue/c"] {
         first.subscribe(queue, queue, "auto", &[auto_delete])?;
-        first.ask("UNSUBSCRIBE", &[("id", queue)], "")?;
-        second.ask("SEND", &[("destination", queue), auto_delete], "kept")?;
+        first.send_with_receipt("UNSUBSCRIBE", &[("id", queue)], "")?;
+        second.send_with_receipt("SEND", &[("destination", queue), auto_delete], "kept")?;
         // On this node, the SUBSCRIBE waits until the pending auto-delete is decided.
         first.subscribe(queue, queue, "auto", &[auto_delete])?;
         assert_eq!(first.message()?.body, "kept");
@@ -149,8 +149,8 @@ fn invalid_frames_get_an_error_and_no_receipt() -> Result<()> {
     ] {
         let mut client = connect(&server)?;
         client.subscribe("0", "/queue/q", "auto", &[])?;
-        client.ask("BEGIN", &[("transaction", "t")], "")?;
-        client.raw(format!("{frame}\nreceipt:r\n\n\0").as_bytes())?;
+        client.send_with_receipt("BEGIN", &[("transaction", "t")], "")?;
+        client.send_raw(format!("{frame}\nreceipt:r\n\n\0").as_bytes())?;
         assert_eq!(client.frame()?.command, "ERROR", "{frame}");
     }
     Ok(())

@@ -5,9 +5,9 @@ use mainstem_tests::server::Signal;
 use mainstem_tests::stomp::{Client, address, start};
 
 #[test]
-fn the_highest_version_that_both_know_is_spoken() -> Result<()> {
+fn the_highest_common_version_is_negotiated() -> Result<()> {
     let server = start("")?;
-    for (accepted, spoken) in [
+    for (accepted, negotiated) in [
         ("1.0,1.1,1.2", "1.2"),
         ("1.1,1.0", "1.1"),
         ("1.0", "1.0"),
@@ -20,9 +20,12 @@ fn the_highest_version_that_both_know_is_spoken() -> Result<()> {
         };
         client.send("STOMP", headers, "")?;
         let frame = client.frame()?;
-        assert_eq!((&*frame.command, frame.header("version")), ("CONNECTED", spoken));
-        client.ask("DISCONNECT", &[], "")?;
-        client.end()?;
+        assert_eq!(
+            (&*frame.command, frame.header("version")),
+            ("CONNECTED", negotiated)
+        );
+        client.send_with_receipt("DISCONNECT", &[], "")?;
+        client.expect_close()?;
     }
     let mut client = Client::open(address(&server)?)?;
     client.send("CONNECT", &[("accept-version", "2.0")], "")?;
@@ -31,7 +34,7 @@ fn the_highest_version_that_both_know_is_spoken() -> Result<()> {
 }
 
 #[test]
-fn signs_of_life_go_both_ways() -> Result<()> {
+fn heart_beats_are_negotiated_and_enforced() -> Result<()> {
     let server = start("")?;
     let mut client = Client::open(address(&server)?)?;
     client.send(
@@ -47,7 +50,7 @@ fn signs_of_life_go_both_ways() -> Result<()> {
 }
 
 #[test]
-fn users_have_their_accounts_and_rights() -> Result<()> {
+fn accounts_and_permissions_are_enforced() -> Result<()> {
     let yaml = "auth:\n  accounts: [{ name: A }, { name: B }]\n  users:\n    - name: a\n      password: pa\n      account: A\n      \
                 permissions:\n        publish: { allow: [\"mine.>\", \"$QUEUE.mine\"] }\n        subscribe: { allow: [\"mine.>\"] }\n    \
                 - { name: b, password: pb, account: B }\n";
@@ -111,7 +114,7 @@ fn users_have_their_accounts_and_rights() -> Result<()> {
 }
 
 #[test]
-fn a_reload_cuts_who_is_gone_and_lets_in_who_is_new() -> Result<()> {
+fn a_reload_disconnects_removed_users_and_admits_new_ones() -> Result<()> {
     let users = "auth: { users: [{ name: alice, password: p }, { name: bob, password: p }] }";
     let server = start(users)?;
     let login = |user| -> Result<Option<Client>> {
@@ -121,10 +124,7 @@ fn a_reload_cuts_who_is_gone_and_lets_in_who_is_new() -> Result<()> {
         Ok((client.frame()?.command == "CONNECTED").then_some(client))
     };
     let (mut alice, mut bob) = (login("alice")?.unwrap(), login("bob")?.unwrap());
-    std::fs::write(
-        server.folder().join("mainstem.yaml"),
-        users.replace("bob", "carol"),
-    )?;
+    std::fs::write(server.dir().join("mainstem.yaml"), users.replace("bob", "carol"))?;
     server.signal(Signal::HUP)?;
     bob.error()?;
     assert!(login("bob")?.is_none());
@@ -133,7 +133,7 @@ fn a_reload_cuts_who_is_gone_and_lets_in_who_is_new() -> Result<()> {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_the_frame() -> Result<()> {
+fn error_frames_describe_the_problem_and_quote_the_frame() -> Result<()> {
     let server = start("stomp:\n  max_frame: 4KiB\n  max_headers: 10\n")?;
     for (frame, message) in [
         ("SEND\n\nx\0", "SEND requires the destination header"),
@@ -155,10 +155,10 @@ fn what_is_wrong_is_said_with_the_frame() -> Result<()> {
         ),
     ] {
         let mut client = Client::connect(address(&server)?)?;
-        client.raw(frame.as_bytes())?;
+        client.send_raw(frame.as_bytes())?;
         let error = client.error()?;
-        let said = error.header("message").replace("\\c", ":");
-        assert_eq!(said, message, "{frame:?}");
+        let actual = error.header("message").replace("\\c", ":");
+        assert_eq!(actual, message, "{frame:?}");
     }
     let mut client = Client::connect(address(&server)?)?;
     let destination = [("destination", "nowhere"), ("receipt", "7"), ("kind", "x")];
@@ -176,14 +176,14 @@ fn what_is_wrong_is_said_with_the_frame() -> Result<()> {
 }
 
 #[test]
-fn who_says_goodbye_hears_that_all_is_done() -> Result<()> {
+fn a_disconnect_receipt_confirms_earlier_sends() -> Result<()> {
     let server = start("")?;
     let mut client = Client::connect(address(&server)?)?;
     for _ in 0..100 {
         client.send("SEND", &[("destination", "/queue/last")], "words")?;
     }
-    client.ask("DISCONNECT", &[], "")?;
-    client.end()?;
+    client.send_with_receipt("DISCONNECT", &[], "")?;
+    client.expect_close()?;
     let mut reader = Client::connect(address(&server)?)?;
     reader.subscribe("0", "/queue/last", "auto", &[])?;
     assert_eq!(reader.bodies(100)?, vec!["words"; 100]);

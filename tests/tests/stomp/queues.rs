@@ -28,7 +28,7 @@ fn a_receipt_means_that_the_message_is_on_disk() -> Result<()> {
     client.subscribe("0", "/queue/a b%2Fc", "client-individual", &[])?;
     assert_eq!(client.bodies(19)?, bodies(1..=19));
     let last = client.message()?;
-    client.ask("ACK", &[("id", last.header("ack"))], "")?;
+    client.send_with_receipt("ACK", &[("id", last.header("ack"))], "")?;
     drop(client);
     server.restart(Signal::KILL)?;
     let mut client = connect(&server)?;
@@ -43,16 +43,16 @@ fn a_receipt_means_that_the_message_is_on_disk() -> Result<()> {
 }
 
 #[test]
-fn what_a_client_had_comes_back_first_and_in_order() -> Result<()> {
+fn unacknowledged_messages_are_requeued_at_the_front_in_order() -> Result<()> {
     let server = start("")?;
     fill(&server, "/queue/q", 10)?;
     let mut lost = connect(&server)?;
     lost.subscribe("0", "/queue/q", "client", &[("prefetch-count", "5")])?;
     let got: Vec<_> = (0..5).map(|_| lost.message()).collect::<Result<_>>()?;
     // In `client` mode, an ACK is cumulative.
-    lost.ask("ACK", &[("id", got[1].header("ack"))], "")?;
+    lost.send_with_receipt("ACK", &[("id", got[1].header("ack"))], "")?;
     assert_eq!(lost.bodies(2)?, bodies(6..=7));
-    lost.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
+    lost.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
     let mut next = connect(&server)?;
     next.subscribe("0", "/queue/q", "client", &[])?;
     assert_eq!(next.bodies(8)?, bodies(3..=10));
@@ -65,7 +65,7 @@ fn what_a_client_had_comes_back_first_and_in_order() -> Result<()> {
 }
 
 #[test]
-fn those_who_compete_take_turns() -> Result<()> {
+fn competing_consumers_share_the_messages() -> Result<()> {
     let server = start("")?;
     let mut clients = [connect(&server)?, connect(&server)?];
     for client in &mut clients {
@@ -83,38 +83,41 @@ fn those_who_compete_take_turns() -> Result<()> {
                 message.body.starts_with(&format!("{round}.")),
                 "{message:?} in round {round}"
             );
-            client.ask("ACK", &[("id", message.header("ack"))], "")?;
+            client.send_with_receipt("ACK", &[("id", message.header("ack"))], "")?;
         }
     }
     Ok(())
 }
 
 #[test]
-fn a_refused_message_comes_again_or_never() -> Result<()> {
+fn nack_requeues_or_discards() -> Result<()> {
     let server = start("")?;
     fill(&server, "/queue/q", 4)?;
     let mut client = connect(&server)?;
     client.subscribe("0", "/queue/q", "client-individual", &[("prefetch-count", "3")])?;
     let got: Vec<_> = (0..3).map(|_| client.message()).collect::<Result<_>>()?;
-    client.ask("NACK", &[("id", got[0].header("ack")), ("requeue", "false")], "")?;
+    client.send_with_receipt("NACK", &[("id", got[0].header("ack")), ("requeue", "false")], "")?;
     assert_eq!(client.message()?.body, "4");
-    client.ask("NACK", &[("id", got[1].header("ack"))], "")?;
+    client.send_with_receipt("NACK", &[("id", got[1].header("ack"))], "")?;
     let again = client.message()?;
     assert_eq!((&*again.body, again.header("redelivered")), ("2", "true"));
-    client.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
+    client.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
     client.subscribe("1", "/queue/q", "auto", &[])?;
     assert_eq!(client.bodies(3)?, bodies(2..=4));
     Ok(())
 }
 
 #[test]
-fn a_queue_is_a_stream_that_others_see() -> Result<()> {
+fn a_queue_is_listed_as_a_jetstream_stream() -> Result<()> {
     let server = start("")?;
     fill(&server, "/queue/orders.new", 2)?;
     let mut list = mainstem_tests::clients::natscli(&format!("nats://{}", server.nats_address()?))?;
     let output = list.args(["stream", "ls", "-a", "-n"]).output()?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.lines().any(|line| line == "$QUEUE_orders%2Enew"), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        stdout.lines().any(|line| line == "$QUEUE_orders%2Enew"),
+        "{stdout}"
+    );
     Ok(())
 }
 
@@ -122,12 +125,12 @@ fn a_queue_is_a_stream_that_others_see() -> Result<()> {
 fn messages_expire() -> Result<()> {
     let server = start("")?;
     let mut client = connect(&server)?;
-    client.ask(
+    client.send_with_receipt(
         "SEND",
         &[("destination", "/queue/q"), ("expiration", "0")],
         "late",
     )?;
-    client.ask(
+    client.send_with_receipt(
         "SEND",
         &[("destination", "/queue/q"), ("expiration", "600000")],
         "fresh",
@@ -147,10 +150,10 @@ fn an_expiration_is_a_number() -> Result<()> {
 }
 
 #[test]
-fn whoever_does_not_read_holds_up_nobody() -> Result<()> {
+fn a_stalled_consumer_does_not_block_other_clients() -> Result<()> {
     let server = start("")?;
-    let mut deaf = connect(&server)?;
-    deaf.subscribe("0", "/queue/q", "auto", &[])?;
+    let mut stalled = connect(&server)?;
+    stalled.subscribe("0", "/queue/q", "auto", &[])?;
     let mut sender = connect(&server)?;
     let body = "x".repeat(100_000);
     for _ in 0..200 {
@@ -160,7 +163,7 @@ fn whoever_does_not_read_holds_up_nobody() -> Result<()> {
     reader.subscribe("0", "/queue/other", "auto", &[])?;
     reader.put("/queue/other", "still here")?;
     assert_eq!(reader.message()?.body, "still here");
-    assert_eq!(deaf.bodies(200)?.len(), 200);
+    assert_eq!(stalled.bodies(200)?.len(), 200);
     Ok(())
 }
 
@@ -173,7 +176,7 @@ fn a_queue_stays_when_its_readers_leave() -> Result<()> {
         client.subscribe("0", "/queue/q", "client", &[])?;
         assert_eq!(client.bodies(2)?, bodies(1..=2));
         // A durable UNSUBSCRIBE deletes only the queue of a topic subscription.
-        client.ask("UNSUBSCRIBE", &[("id", "0"), ("durable", "true")], "")?;
+        client.send_with_receipt("UNSUBSCRIBE", &[("id", "0"), ("durable", "true")], "")?;
     }
     Ok(())
 }
@@ -182,7 +185,7 @@ fn a_queue_stays_when_its_readers_leave() -> Result<()> {
 const IDLE: Duration = Duration::from_secs(12);
 
 #[test]
-fn what_comes_after_a_quiet_time_comes_for_the_first_time() -> Result<()> {
+fn messages_after_an_idle_period_are_not_marked_redelivered() -> Result<()> {
     let server = start("")?;
     let mut client = connect(&server)?;
     client.subscribe("0", "/queue/q", "client-individual", &[("prefetch-count", "4")])?;
@@ -204,7 +207,7 @@ fn the_end_of_a_burst_is_stored_although_nothing_follows() -> Result<()> {
     client.put("/queue/q", "")?;
     for _ in 0..10 {
         let burst = "SEND\ndestination:/queue/q\n\n\0".repeat(4_200);
-        client.raw(format!("{burst}SEND\ndestination:/queue/q\nreceipt:end\n\n\0").as_bytes())?;
+        client.send_raw(format!("{burst}SEND\ndestination:/queue/q\nreceipt:end\n\n\0").as_bytes())?;
         assert_eq!(client.frame()?.header("receipt-id"), "end");
     }
     Ok(())

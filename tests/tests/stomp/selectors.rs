@@ -11,28 +11,33 @@ fn connect(server: &Server) -> Result<Client> {
 }
 
 /// Sends a message whose body is `kind` followed by `number`.
-fn send(client: &mut Client, to: &str, (kind, number): (&str, usize), more: &[(&str, &str)]) -> Result<()> {
-    let headers = [&[("destination", to), ("kind", kind)], more].concat();
-    client.ask("SEND", &headers, &format!("{kind}{number}"))
+fn send(
+    client: &mut Client,
+    destination: &str,
+    (kind, number): (&str, usize),
+    extra_headers: &[(&str, &str)],
+) -> Result<()> {
+    let headers = [&[("destination", destination), ("kind", kind)], extra_headers].concat();
+    client.send_with_receipt("SEND", &headers, &format!("{kind}{number}"))
 }
 
 /// Subscribes to the queue with a prefetch count of 1.
-fn reader(server: &Server, more: &[(&str, &str)]) -> Result<Client> {
+fn reader(server: &Server, extra_headers: &[(&str, &str)]) -> Result<Client> {
     let mut client = connect(server)?;
     client.subscribe(
         "0",
         QUEUE,
         "client-individual",
-        &[&[("prefetch-count", "1")], more].concat(),
+        &[&[("prefetch-count", "1")], extra_headers].concat(),
     )?;
     Ok(client)
 }
 
 /// Receives and acknowledges `count` messages, asserting that none is a redelivery.
-fn take(client: &mut Client, count: usize) -> Result<Vec<String>> {
+fn receive_and_ack(client: &mut Client, count: usize) -> Result<Vec<String>> {
     let one = |_| {
         let message = client.message()?;
-        client.ask("ACK", &[("id", message.header("ack"))], "")?;
+        client.send_with_receipt("ACK", &[("id", message.header("ack"))], "")?;
         assert_eq!(message.header("redelivered"), "false", "{message:?}");
         Ok(message.body)
     };
@@ -40,30 +45,33 @@ fn take(client: &mut Client, count: usize) -> Result<Vec<String>> {
 }
 
 #[test]
-fn what_one_reader_leaves_stays_in_line_for_others() -> Result<()> {
+fn unselected_messages_stay_queued_for_other_consumers() -> Result<()> {
     for nodes in [vec![start("")?], start_cluster()?] {
         let node = |number: usize| &nodes[number % nodes.len()];
         let mut sender = connect(node(0))?;
         for message in ["a", "b", "c", "b", "a", "c"].into_iter().zip(1..) {
             send(&mut sender, QUEUE, message, &[])?;
         }
-        let mut of_b = reader(node(1), &[("selector", "kind = 'b'")])?;
-        let mut of_c = reader(node(2), &[("selector", "kind = 'c'"), ("x-priority", "3")])?;
-        assert_eq!(take(&mut of_c, 2)?, ["c3", "c6"]);
-        assert_eq!(take(&mut of_b, 2)?, ["b2", "b4"]);
+        let mut b_reader = reader(node(1), &[("selector", "kind = 'b'")])?;
+        let mut c_reader = reader(node(2), &[("selector", "kind = 'c'"), ("x-priority", "3")])?;
+        assert_eq!(receive_and_ack(&mut c_reader, 2)?, ["c3", "c6"]);
+        assert_eq!(receive_and_ack(&mut b_reader, 2)?, ["b2", "b4"]);
         for message in [("a", 7), ("b", 8)] {
             send(&mut sender, QUEUE, message, &[])?;
         }
-        let given_back = of_b.message()?;
-        of_b.ask("NACK", &[("id", given_back.header("ack"))], "")?;
-        assert_eq!(of_b.message()?.body, "b8");
-        assert_eq!(take(&mut reader(node(0), &[])?, 3)?, ["a1", "a5", "a7"]);
+        let nacked = b_reader.message()?;
+        b_reader.send_with_receipt("NACK", &[("id", nacked.header("ack"))], "")?;
+        assert_eq!(b_reader.message()?.body, "b8");
+        assert_eq!(
+            receive_and_ack(&mut reader(node(0), &[])?, 3)?,
+            ["a1", "a5", "a7"]
+        );
     }
     Ok(())
 }
 
 #[test]
-fn what_was_overtaken_is_there_after_a_restart() -> Result<()> {
+fn skipped_messages_survive_a_restart() -> Result<()> {
     for signal in [Signal::TERM, Signal::KILL] {
         let mut server = start("")?;
         let mut sender = connect(&server)?;
@@ -77,7 +85,7 @@ fn what_was_overtaken_is_there_after_a_restart() -> Result<()> {
         }
         send(&mut sender, QUEUE, ("b", 0), &[])?;
         assert_eq!(
-            take(&mut reader(&server, &[("selector", "kind = 'b'")])?, 1)?,
+            receive_and_ack(&mut reader(&server, &[("selector", "kind = 'b'")])?, 1)?,
             ["b0"]
         );
         server.restart(signal)?;
@@ -91,9 +99,9 @@ fn what_was_overtaken_is_there_after_a_restart() -> Result<()> {
 }
 
 #[test]
-fn readers_with_equal_selectors_take_turns_and_urgent_messages_go_first() -> Result<()> {
+fn equal_selectors_share_messages_and_respect_priorities() -> Result<()> {
     let server = start("")?;
-    let (mut sender, told) = (connect(&server)?, ("x-max-priority", "5"));
+    let (mut sender, max_priority) = (connect(&server)?, ("x-max-priority", "5"));
     for (number, (kind, priority)) in [("a", "1"), ("b", "5"), ("a", "4"), ("a", "0")]
         .into_iter()
         .enumerate()
@@ -102,7 +110,7 @@ fn readers_with_equal_selectors_take_turns_and_urgent_messages_go_first() -> Res
             &mut sender,
             QUEUE,
             (kind, number),
-            &[told, ("priority", priority)],
+            &[max_priority, ("priority", priority)],
         )?;
     }
     let selector = [("selector", "kind = 'a'")];
@@ -119,28 +127,33 @@ fn readers_with_equal_selectors_take_turns_and_urgent_messages_go_first() -> Res
 }
 
 #[test]
-fn subscriptions_with_a_queue_of_their_own_and_logs_leave_the_others_out() -> Result<()> {
+fn private_and_stream_queues_skip_unselected_messages() -> Result<()> {
     let server = start("")?;
     let log = [("x-queue-type", "stream"), ("x-stream-offset", "first")];
-    let places: [(&str, &[(&str, &str)]); 3] = [
+    let destinations: [(&str, &[(&str, &str)]); 3] = [
         ("/topic/t", &[("durable", "true")]),
         ("/exchange/amq.fanout", &[]),
         ("/queue/log", &log),
     ];
-    for (to, more) in places {
+    for (destination, extra_headers) in destinations {
         let mut client = connect(&server)?;
         let own = [("selector", "kind = 'b'"), ("prefetch-count", "1")];
-        client.subscribe("0", to, "client-individual", &[more, &own].concat())?;
+        client.subscribe(
+            "0",
+            destination,
+            "client-individual",
+            &[extra_headers, &own].concat(),
+        )?;
         for message in ["a", "a", "b", "a", "b"].into_iter().zip(1..) {
-            send(&mut client, to, message, &[])?;
+            send(&mut client, destination, message, &[])?;
         }
-        assert_eq!(take(&mut client, 2)?, ["b3", "b5"], "{to}");
+        assert_eq!(receive_and_ack(&mut client, 2)?, ["b3", "b5"], "{destination}");
     }
     Ok(())
 }
 
 #[test]
-fn the_selector_of_a_queue_has_a_bound() -> Result<()> {
+fn queue_selector_length_is_limited() -> Result<()> {
     let nodes = start_cluster()?;
     // Use a separate kind for each reader: a message in flight to a reader that has just unsubscribed would be marked as
     // redelivered.
@@ -148,8 +161,8 @@ fn the_selector_of_a_queue_has_a_bound() -> Result<()> {
         let selector = |len: usize| format!("kind IN ('{kind}', '{}')", "x".repeat(len - 17));
         let mut client = reader(node, &[("selector", &selector(1024))])?;
         send(&mut client, QUEUE, (kind, 1), &[])?;
-        assert_eq!(take(&mut client, 1)?, [format!("{kind}1")]);
-        client.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
+        assert_eq!(receive_and_ack(&mut client, 1)?, [format!("{kind}1")]);
+        client.send_with_receipt("UNSUBSCRIBE", &[("id", "0")], "")?;
         client.send(
             "SUBSCRIBE",
             &[("id", "1"), ("destination", QUEUE), ("selector", &selector(1025))],

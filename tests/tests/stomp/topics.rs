@@ -4,12 +4,12 @@ use anyhow::{Context as _, Result};
 use async_nats::{HeaderMap, Subscriber};
 use futures_util::StreamExt;
 use mainstem_tests::mqtt::{Login, Publish};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use mainstem_tests::stomp::{Client, address, start};
 use tokio::time::timeout;
 
 async fn next(subscriber: &mut Subscriber) -> Result<async_nats::Message> {
-    let message = timeout(PATIENCE, subscriber.next()).await;
+    let message = timeout(WAIT_TIMEOUT, subscriber.next()).await;
     message?.context("the subscription has ended")
 }
 
@@ -23,7 +23,7 @@ async fn topics_are_subjects() -> Result<()> {
     nats.publish("a.ready", "".into()).await?;
     next(&mut subscription).await?;
     stomp.subscribe("s", "/topic/a.*", "auto", &[])?;
-    stomp.ask(
+    stomp.send_with_receipt(
         "SEND",
         &[
             ("destination", "/topic/a.b"),
@@ -61,28 +61,28 @@ async fn topics_are_subjects() -> Result<()> {
     assert_eq!(stomp.message()?.header("destination"), "/topic/a.d");
     mqtt.subscribe("a/e", 0).await?;
     stomp.put("/topic/a.e", "to mqtt")?;
-    assert_eq!(mqtt.take().await?.said(), "to mqtt");
+    assert_eq!(mqtt.take().await?.payload_text(), "to mqtt");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn questions_are_answered_across_protocols() -> Result<()> {
+async fn request_reply_works_across_protocols() -> Result<()> {
     let server = start("")?;
     let nats = async_nats::connect(server.nats_address()?.to_string()).await?;
     let mut stomp = Client::connect(address(&server)?)?;
     stomp.subscribe("s", "/topic/ask.stomp", "auto", &[])?;
-    let answering = std::thread::spawn(move || -> Result<Client> {
-        let question = stomp.message()?;
-        stomp.put(question.header("reply-to"), "!")?;
+    let responder = std::thread::spawn(move || -> Result<Client> {
+        let request = stomp.message()?;
+        stomp.put(request.header("reply-to"), "!")?;
         Ok(stomp)
     });
-    let answer = nats.request("ask.stomp", "?".into()).await?;
-    assert_eq!(&answer.payload[..], b"!");
-    let mut stomp = answering.join().unwrap()?;
+    let reply = nats.request("ask.stomp", "?".into()).await?;
+    assert_eq!(&reply.payload[..], b"!");
+    let mut stomp = responder.join().unwrap()?;
     let mut service = nats.subscribe("ask.nats").await?;
     nats.publish("ask.nats", "".into()).await?;
     next(&mut service).await?;
-    stomp.ask(
+    stomp.send_with_receipt(
         "SEND",
         &[
             ("destination", "/topic/ask.nats"),
@@ -90,19 +90,19 @@ async fn questions_are_answered_across_protocols() -> Result<()> {
         ],
         "?",
     )?;
-    let question = next(&mut service).await?;
-    nats.publish(question.reply.unwrap(), "!".into()).await?;
+    let request = next(&mut service).await?;
+    nats.publish(request.reply.unwrap(), "!".into()).await?;
     nats.flush().await?;
-    let answer = stomp.message()?;
+    let reply = stomp.message()?;
     assert_eq!(
-        (answer.header("subscription"), &*answer.body),
+        (reply.header("subscription"), &*reply.body),
         ("/temp-queue/answers", "!")
     );
     Ok(())
 }
 
 #[test]
-fn wildcards_and_selectors_pick() -> Result<()> {
+fn wildcards_and_selectors_filter_topic_messages() -> Result<()> {
     let server = start("")?;
     let mut client = Client::connect(address(&server)?)?;
     let mut sender = Client::connect(address(&server)?)?;
@@ -119,7 +119,7 @@ fn wildcards_and_selectors_pick() -> Result<()> {
             ("price", price),
             ("kind", "book"),
         ];
-        sender.ask("SEND", &headers, "")?;
+        sender.send_with_receipt("SEND", &headers, "")?;
     }
     sender.put("/topic/w.end", "")?;
     let mut got = Vec::new();
@@ -130,7 +130,7 @@ fn wildcards_and_selectors_pick() -> Result<()> {
             message.header("price").to_owned(),
         ));
         if message.header("subscription") == "all" {
-            client.ask("ACK", &[("id", message.header("ack"))], "")?;
+            client.send_with_receipt("ACK", &[("id", message.header("ack"))], "")?;
         }
     }
     got.sort();
@@ -145,9 +145,9 @@ fn wildcards_and_selectors_pick() -> Result<()> {
             pair("cheap", "4")
         ]
     );
-    client.ask("UNSUBSCRIBE", &[("id", "all")], "")?;
+    client.send_with_receipt("UNSUBSCRIBE", &[("id", "all")], "")?;
     sender.put("/topic/w.y", "not for it")?;
-    sender.ask(
+    sender.send_with_receipt(
         "SEND",
         &[("destination", "/topic/w.x"), ("price", "1"), ("kind", "book")],
         "for it",
@@ -157,7 +157,7 @@ fn wildcards_and_selectors_pick() -> Result<()> {
 }
 
 #[test]
-fn a_durable_subscription_gets_what_came_while_it_was_away() -> Result<()> {
+fn a_durable_subscription_queues_messages_while_offline() -> Result<()> {
     let server = start("")?;
     let mut sender = Client::connect(address(&server)?)?;
     let durable = [("durable", "true"), ("auto-delete", "false")];
@@ -170,9 +170,9 @@ fn a_durable_subscription_gets_what_came_while_it_was_away() -> Result<()> {
             (&*message.body, message.header("destination")),
             (round, "/topic/d")
         );
-        client.ask("ACK", &[("id", message.header("ack"))], "")?;
-        client.ask("DISCONNECT", &[], "")?;
-        client.end()?;
+        client.send_with_receipt("ACK", &[("id", message.header("ack"))], "")?;
+        client.send_with_receipt("DISCONNECT", &[], "")?;
+        client.expect_close()?;
         sender.put("/topic/d.a", "away")?;
         let mut client = Client::connect(address(&server)?)?;
         client.subscribe("d", "/topic/d.#", "auto", &durable)?;
@@ -181,7 +181,7 @@ fn a_durable_subscription_gets_what_came_while_it_was_away() -> Result<()> {
             (&*message.body, message.header("destination")),
             ("away", "/topic/d.a")
         );
-        client.ask("UNSUBSCRIBE", &[("id", "d"), ("durable", "true")], "")?;
+        client.send_with_receipt("UNSUBSCRIBE", &[("id", "d"), ("durable", "true")], "")?;
         sender.put("/topic/d", "for nobody")?;
     }
     Ok(())

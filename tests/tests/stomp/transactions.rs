@@ -12,15 +12,15 @@ fn messages_and_acknowledgements_wait_for_commit() -> Result<()> {
     client.subscribe("out", "/queue/out", "auto", &[])?;
     client.subscribe("live", "/topic/live", "auto", &[])?;
     let work = client.message()?;
-    let within = ("transaction", "t");
+    let transaction = ("transaction", "t");
     for end in ["ABORT", "COMMIT"] {
-        client.ask("BEGIN", &[within], "")?;
-        client.ask("SEND", &[("destination", "/queue/out"), within], end)?;
-        client.ask("SEND", &[("destination", "/topic/live"), within], end)?;
-        client.ask("ACK", &[("id", work.header("ack")), within], "")?;
+        client.send_with_receipt("BEGIN", &[transaction], "")?;
+        client.send_with_receipt("SEND", &[("destination", "/queue/out"), transaction], end)?;
+        client.send_with_receipt("SEND", &[("destination", "/topic/live"), transaction], end)?;
+        client.send_with_receipt("ACK", &[("id", work.header("ack")), transaction], "")?;
         client.put("/queue/out", "between")?;
         assert_eq!(client.message()?.body, "between");
-        client.ask(end, &[within], "")?;
+        client.send_with_receipt(end, &[transaction], "")?;
     }
     let mut got = client.bodies(2)?;
     got.sort();
@@ -35,10 +35,10 @@ fn messages_and_acknowledgements_wait_for_commit() -> Result<()> {
 }
 
 #[test]
-fn a_transaction_has_a_bound() -> Result<()> {
+fn transaction_size_is_limited() -> Result<()> {
     let server = start("stomp:\n  max_transaction: 1KiB\n")?;
     let mut client = Client::connect(address(&server)?)?;
-    client.ask("BEGIN", &[("transaction", "t")], "")?;
+    client.send_with_receipt("BEGIN", &[("transaction", "t")], "")?;
     client.send(
         "SEND",
         &[("destination", "/queue/q"), ("transaction", "t")],

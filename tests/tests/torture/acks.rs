@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::world::{Findings, Wrong};
+use crate::world::{Findings, Violation};
 
 /// Logical timestamp that orders pulls and confirmations.
-pub type Moment = u64;
+pub type LogicalTime = u64;
 
 /// History of one consumer, as observed by its clients.
 #[derive(Default)]
-pub struct Acks {
-    now: Moment,
+pub struct AckHistory {
+    now: LogicalTime,
     /// Logical time at which the broker confirmed each sequence's acknowledgement.
-    confirmed: BTreeMap<u64, Moment>,
+    confirmed: BTreeMap<u64, LogicalTime>,
     /// Body of each acknowledged publish, by stream sequence.
     stored: BTreeMap<u64, u64>,
     /// Body of the first delivery, by stream sequence.
@@ -25,11 +25,11 @@ pub struct Acks {
     findings: Findings,
 }
 
-impl Acks {
-    pub fn new(findings: Findings) -> Acks {
-        Acks {
+impl AckHistory {
+    pub fn new(findings: Findings) -> AckHistory {
+        AckHistory {
             findings,
-            ..Acks::default()
+            ..AckHistory::default()
         }
     }
 
@@ -45,31 +45,31 @@ impl Acks {
     /// Records an acknowledged publish.
     pub fn store(&mut self, sequence: u64, body: u64) {
         let other = self.stored.insert(sequence, body);
-        self.findings.check(other.is_none(), Wrong::Twice, || {
+        self.findings.check(other.is_none(), Violation::Twice, || {
             format!("{sequence} is the sequence of {other:?} and of {body}")
         });
     }
 
     /// Records the start of a pull request, and returns its logical time.
-    pub fn begin_pull(&mut self) -> Moment {
+    pub fn begin_pull(&mut self) -> LogicalTime {
         self.now += 1;
         self.now
     }
 
     /// Records a delivery for the pull that started at `pull_started`. If the ack was confirmed after that time, the delivery
     /// may already have been in flight, so it is allowed.
-    pub fn deliver(&mut self, begun: Moment, sequence: u64, deliveries: u64, body: u64) {
+    pub fn deliver(&mut self, pull_started: LogicalTime, sequence: u64, deliveries: u64, body: u64) {
         if let Some(first) = self.delivered.get(&sequence) {
             self.redelivered += 1;
-            self.findings.check(*first == body, Wrong::Diverged, || {
+            self.findings.check(*first == body, Violation::Diverged, || {
                 format!("{sequence} is delivered as {first}, and then as {body}")
             });
         } else {
             self.delivered.insert(sequence, body);
         }
         let confirmed = self.confirmed.get(&sequence);
-        let is_old = confirmed.is_some_and(|confirmed| *confirmed < begun);
-        self.findings.check(!is_old, Wrong::Twice, || {
+        let was_confirmed = confirmed.is_some_and(|confirmed| *confirmed < pull_started);
+        self.findings.check(!was_confirmed, Violation::Twice, || {
             format!(
                 "{sequence} is delivered ({deliveries}. time) to who asked after its acknowledgement was confirmed"
             )
@@ -87,19 +87,20 @@ impl Acks {
     }
 
     /// Returns the lowest ack floor that a consumer info request starting now may report.
-    pub fn begin_look(&self) -> u64 {
+    pub fn begin_info(&self) -> u64 {
         self.floor
     }
 
-    pub fn look(&mut self, begun: u64, floor: u64, reach: u64) {
-        self.findings.check(floor >= begun, Wrong::Backwards, || {
-            format!("the floor was {begun}, and then {floor}")
+    pub fn on_info(&mut self, min_floor: u64, floor: u64, last_delivered: u64) {
+        self.findings.check(floor >= min_floor, Violation::Backwards, || {
+            format!("the floor was {min_floor}, and then {floor}")
         });
-        self.findings.check(reach >= floor, Wrong::Backwards, || {
-            format!("the floor {floor} is above {reach}")
-        });
+        self.findings
+            .check(last_delivered >= floor, Violation::Backwards, || {
+                format!("the floor {floor} is above {last_delivered}")
+            });
         let skipped = (self.floor + 1..=floor).find(|sequence| !self.acknowledged.contains(sequence));
-        self.findings.check(skipped.is_none(), Wrong::Lost, || {
+        self.findings.check(skipped.is_none(), Violation::Lost, || {
             format!("the floor {floor} is above {skipped:?}, which nobody acknowledged")
         });
         self.floor = self.floor.max(floor);
@@ -110,7 +111,7 @@ impl Acks {
         let missed: Vec<u64> = (1..=last)
             .filter(|sequence| !self.delivered.contains_key(sequence))
             .collect();
-        self.findings.check(missed.is_empty(), Wrong::Lost, || {
+        self.findings.check(missed.is_empty(), Violation::Lost, || {
             format!(
                 "{} messages were never delivered, the first: {}",
                 missed.len(),
@@ -119,13 +120,13 @@ impl Acks {
         });
         for (sequence, body) in &self.stored {
             let delivered = self.delivered.get(sequence);
-            let is_it = delivered.is_none_or(|delivered| delivered == body);
-            self.findings.check(is_it, Wrong::Lost, || {
+            let is_same = delivered.is_none_or(|delivered| delivered == body);
+            self.findings.check(is_same, Violation::Lost, || {
                 format!("{sequence} was {body}, and is delivered as {delivered:?}")
             });
         }
         // The floor may exceed `last`, because unacknowledged publishes may have been stored since.
-        self.findings.check(self.floor >= last, Wrong::Lost, || {
+        self.findings.check(self.floor >= last, Violation::Lost, || {
             format!(
                 "all was acknowledged up to {last}, and the floor is {}",
                 self.floor
@@ -138,22 +139,22 @@ impl Acks {
 mod tests {
     use super::*;
 
-    fn wrongs(work: impl FnOnce(&mut Acks)) -> Vec<Wrong> {
+    fn violations(scenario: impl FnOnce(&mut AckHistory)) -> Vec<Violation> {
         let findings = Findings::default();
-        work(&mut Acks::new(findings.clone()));
+        scenario(&mut AckHistory::new(findings.clone()));
         findings.kinds()
     }
 
     #[test]
-    fn what_was_on_its_way_may_come() {
-        let found = wrongs(|acks| {
+    fn an_in_flight_redelivery_is_allowed() {
+        let found = violations(|acks| {
             let begun = acks.begin_pull();
             acks.store(1, 7);
             acks.deliver(begun, 1, 1, 7);
             acks.acknowledge(1);
             acks.confirm(1);
             acks.deliver(begun, 1, 2, 7);
-            acks.look(acks.begin_look(), 1, 1);
+            acks.on_info(acks.begin_info(), 1, 1);
             acks.check(1);
         });
         assert_eq!(found, []);
@@ -161,65 +162,65 @@ mod tests {
 
     #[test]
     fn a_delivery_after_a_confirmed_acknowledgement_is_found() {
-        let found = wrongs(|acks| {
+        let found = violations(|acks| {
             acks.confirm(1);
             let begun = acks.begin_pull();
             acks.deliver(begun, 1, 2, 7);
         });
-        assert_eq!(found, [Wrong::Twice]);
+        assert_eq!(found, [Violation::Twice]);
     }
 
     #[test]
-    fn a_floor_that_goes_back_is_found() {
-        let found = wrongs(|acks| {
+    fn a_decreasing_ack_floor_is_found() {
+        let found = violations(|acks| {
             acks.acknowledge(1);
             acks.acknowledge(2);
-            acks.look(0, 2, 9);
-            let begun = acks.begin_look();
-            acks.look(begun, 1, 9);
+            acks.on_info(0, 2, 9);
+            let begun = acks.begin_info();
+            acks.on_info(begun, 1, 9);
         });
-        assert_eq!(found, [Wrong::Backwards]);
+        assert_eq!(found, [Violation::Backwards]);
     }
 
     #[test]
-    fn a_floor_above_what_nobody_acknowledged_is_found() {
-        let found = wrongs(|acks| {
+    fn an_ack_floor_above_an_unacknowledged_message_is_found() {
+        let found = violations(|acks| {
             for sequence in 1..=3 {
                 acks.deliver(0, sequence, 1, 7);
             }
             acks.acknowledge(1);
             acks.acknowledge(3);
-            acks.look(0, 1, 3);
-            acks.look(0, 3, 3);
+            acks.on_info(0, 1, 3);
+            acks.on_info(0, 3, 3);
         });
-        assert_eq!(found, [Wrong::Lost]);
+        assert_eq!(found, [Violation::Lost]);
     }
 
     #[test]
-    fn another_message_in_its_place_is_found() {
-        let found = wrongs(|acks| {
+    fn conflicting_messages_at_one_sequence_are_found() {
+        let found = violations(|acks| {
             acks.store(1, 7);
             acks.store(1, 8);
             acks.deliver(0, 1, 1, 9);
             acks.deliver(0, 1, 2, 8);
         });
-        assert_eq!(found, [Wrong::Twice, Wrong::Diverged]);
-        let found = wrongs(|acks| {
+        assert_eq!(found, [Violation::Twice, Violation::Diverged]);
+        let found = violations(|acks| {
             acks.store(1, 7);
             acks.deliver(0, 1, 1, 8);
             acks.acknowledge(1);
-            acks.look(0, 1, 1);
+            acks.on_info(0, 1, 1);
             acks.check(1);
         });
-        assert_eq!(found, [Wrong::Lost]);
+        assert_eq!(found, [Violation::Lost]);
     }
 
     #[test]
-    fn what_is_never_delivered_is_found() {
-        let found = wrongs(|acks| {
+    fn an_undelivered_message_is_found() {
+        let found = violations(|acks| {
             acks.deliver(0, 1, 1, 7);
             acks.check(2);
         });
-        assert_eq!(found, [Wrong::Lost, Wrong::Lost]);
+        assert_eq!(found, [Violation::Lost, Violation::Lost]);
     }
 }

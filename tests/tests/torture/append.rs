@@ -11,21 +11,21 @@ use mainstem_tests::random::Random;
 use mainstem_tests::wire::Message;
 use serde_json::{Value, json};
 
-use crate::world::{World, Wrong, login, within};
+use crate::world::{RunState, Violation, login, within};
 
 pub const STREAM: &str = "log";
 /// Maximum number of unacknowledged publishes per producer.
 const WINDOW: usize = 16;
 /// Timeout for a response. The broker may wait several seconds for a new leader.
-const PATIENCE: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time that a [`Kind::Pulse`] producer waits for a response before it sends the next message.
-const PULSE: Duration = Duration::from_millis(400);
+const PULSE_TIMEOUT: Duration = Duration::from_millis(400);
 /// Longer than any run, so message IDs are always deduplicated.
 const DUPLICATE_WINDOW_NS: u64 = 4 * 3600 * 1_000_000_000;
 
 /// Outcome of a publish, as known to its producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum Outcome {
     Unknown,
     Acknowledged(u64),
     /// The broker responded that the publish did not take effect.
@@ -56,7 +56,7 @@ pub struct Producer {
     pub id: u64,
     pub kind: Kind,
     /// Outcome of each message; message `n` is at index `n - 1`.
-    pub fates: Vec<Fate>,
+    pub outcomes: Vec<Outcome>,
     pub refused: u64,
     connection: u64,
     unknown: BTreeSet<u64>,
@@ -67,7 +67,7 @@ impl Producer {
         Producer {
             id,
             kind,
-            fates: Vec::new(),
+            outcomes: Vec::new(),
             refused: 0,
             connection: 0,
             unknown: BTreeSet::new(),
@@ -87,7 +87,7 @@ impl Producer {
         mut self,
         node: usize,
         nodes: Arc<[SocketAddr]>,
-        world: Arc<World>,
+        world: Arc<RunState>,
         mut random: Random,
     ) -> Producer {
         while !world.is_over() {
@@ -108,7 +108,7 @@ impl Producer {
         self
     }
 
-    async fn publish(&mut self, api: &mut Api, world: &World, random: &mut Random) -> Result<()> {
+    async fn publish(&mut self, api: &mut Api, world: &RunState, random: &mut Random) -> Result<()> {
         let mut waiting = VecDeque::new();
         if self.kind == Kind::Retrying {
             for n in self.unknown.clone() {
@@ -117,24 +117,24 @@ impl Producer {
         }
         loop {
             while waiting.len() < WINDOW && !world.is_over() {
-                let n = self.choose(random);
+                let n = self.next_number(random);
                 waiting.push_back((n, self.send(api, n, random).await?));
             }
             let Some((n, reply)) = waiting.pop_front() else {
                 return Ok(());
             };
-            let answer = within(PATIENCE, api.answer(&reply)).await?;
-            self.answered(n, &answer, world)?;
+            let response = within(RESPONSE_TIMEOUT, api.await_response(&reply)).await?;
+            self.on_response(n, &response, world)?;
             tokio::time::sleep(Duration::from_millis(random.within(0..8))).await;
         }
     }
 
-    async fn pulse(&mut self, api: &mut Api, world: &World, random: &mut Random) -> Result<()> {
+    async fn pulse(&mut self, api: &mut Api, world: &RunState, random: &mut Random) -> Result<()> {
         while !world.is_over() {
-            let n = self.choose(random);
+            let n = self.next_number(random);
             let reply = self.send(api, n, random).await?;
-            if let Ok(answer) = tokio::time::timeout(PULSE, api.answer(&reply)).await {
-                self.answered(n, &answer?, world)?;
+            if let Ok(response) = tokio::time::timeout(PULSE_TIMEOUT, api.await_response(&reply)).await {
+                self.on_response(n, &response?, world)?;
             }
             tokio::time::sleep(Duration::from_millis(random.within(10..30))).await;
         }
@@ -142,20 +142,20 @@ impl Producer {
     }
 
     /// Returns the next message number. A retrying producer sometimes repeats an acknowledged one to test deduplication.
-    fn choose(&mut self, random: &mut Random) -> u64 {
-        let count = self.fates.len() as u64;
+    fn next_number(&mut self, random: &mut Random) -> u64 {
+        let count = self.outcomes.len() as u64;
         if self.kind == Kind::Retrying && count > 0 && random.chance(3) {
             let n = random.within(0..count) + 1;
-            if matches!(self.fates[n as usize - 1], Fate::Acknowledged(_)) {
+            if matches!(self.outcomes[n as usize - 1], Outcome::Acknowledged(_)) {
                 return n;
             }
         }
-        self.fates.push(Fate::Unknown);
+        self.outcomes.push(Outcome::Unknown);
         count + 1
     }
 
     async fn send(&mut self, api: &mut Api, n: u64, random: &mut Random) -> Result<String> {
-        if self.fates[n as usize - 1] == Fate::Unknown {
+        if self.outcomes[n as usize - 1] == Outcome::Unknown {
             self.unknown.insert(n);
         }
         let large = if random.chance(1) { 20_000 } else { 100 };
@@ -166,43 +166,47 @@ impl Producer {
         } else {
             &[]
         };
-        within(PATIENCE, api.ask(&subject(self.id), headers, payload.as_bytes())).await
+        within(
+            RESPONSE_TIMEOUT,
+            api.send_request(&subject(self.id), headers, payload.as_bytes()),
+        )
+        .await
     }
 
-    fn answered(&mut self, n: u64, answer: &Message, world: &World) -> Result<()> {
-        let answer: Value = match answer.status() {
+    fn on_response(&mut self, n: u64, response: &Message, world: &RunState) -> Result<()> {
+        let response: Value = match response.status() {
             // A status reply, such as no responders, counts as a refusal.
             Some(_) => json!({"error": {}}),
-            None => serde_json::from_slice(&answer.payload)?,
+            None => serde_json::from_slice(&response.payload)?,
         };
         let id = self.id;
-        let fate = &mut self.fates[n as usize - 1];
+        let outcome = &mut self.outcomes[n as usize - 1];
         self.unknown.remove(&n);
-        if !answer["error"].is_null() {
+        if !response["error"].is_null() {
             self.refused += 1;
             if self.kind == Kind::Retrying {
                 // The message will be resent, so it may still take effect.
                 self.unknown.insert(n);
             } else {
-                *fate = Fate::Refused;
+                *outcome = Outcome::Refused;
             }
             return Ok(());
         }
-        let sequence = answer["seq"].as_u64().context("a sequence")?;
-        if let Fate::Acknowledged(before) = *fate {
-            world.findings.check(before == sequence, Wrong::Twice, || {
-                format!("{n} of producer {id}, acknowledged at {before}, was sent again: {answer}")
+        let sequence = response["seq"].as_u64().context("a sequence")?;
+        if let Outcome::Acknowledged(before) = *outcome {
+            world.findings.check(before == sequence, Violation::Twice, || {
+                format!("{n} of producer {id}, acknowledged at {before}, was sent again: {response}")
             });
         }
-        *fate = Fate::Acknowledged(sequence);
+        *outcome = Outcome::Acknowledged(sequence);
         world.acknowledged();
         Ok(())
     }
 
     /// Returns the stream sequences of the acknowledged messages.
     pub fn acknowledged(&self) -> impl Iterator<Item = u64> {
-        self.fates.iter().filter_map(|fate| match fate {
-            Fate::Acknowledged(sequence) => Some(*sequence),
+        self.outcomes.iter().filter_map(|outcome| match outcome {
+            Outcome::Acknowledged(sequence) => Some(*sequence),
             _ => None,
         })
     }

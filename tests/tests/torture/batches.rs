@@ -6,28 +6,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use mainstem_tests::jetstream::{Api, publication};
+use mainstem_tests::jetstream::{Api, encode_publish};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::append::Fate;
-use crate::look::{check_replicas, read};
+use crate::append::Outcome;
+use crate::final_check::{check_replicas, read};
 use crate::nemesis::Nemesis;
 use crate::nodes::Nodes;
-use crate::world::{Findings, World, Wrong, login, within};
+use crate::world::{Findings, RunState, Violation, login, within};
 
 const STREAM: &str = "batches";
 const SIZE: u64 = 8;
 const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Outcome of each batch, keyed by its unique subject.
-type Fates = HashMap<String, Fate>;
+type Outcomes = HashMap<String, Outcome>;
 
 /// A message's stream sequence, subject and batch sequence.
 type Row = (u64, String, u64);
 
 /// One publisher per node.
-pub struct Batches(JoinSet<Fates>);
+pub struct Batches(JoinSet<Outcomes>);
 
 impl Batches {
     pub async fn create(api: &mut Api, replicas: usize) -> Result<()> {
@@ -35,7 +35,7 @@ impl Batches {
         api.stream(STREAM, config).await.map(drop)
     }
 
-    pub fn begin(nodes: &Nodes, world: &Arc<World>) -> Self {
+    pub fn begin(nodes: &Nodes, world: &Arc<RunState>) -> Self {
         Self(
             (0..nodes.len())
                 .map(|node| run(node, nodes.address(node), Arc::clone(world)))
@@ -44,15 +44,15 @@ impl Batches {
     }
 
     pub async fn check(self, nemesis: &Nemesis, findings: &Findings) -> Result<()> {
-        let fates: Fates = self.0.join_all().await.into_iter().flatten().collect();
-        let last = fates
+        let outcomes: Outcomes = self.0.join_all().await.into_iter().flatten().collect();
+        let last = outcomes
             .values()
-            .filter_map(|fate| match fate {
-                Fate::Acknowledged(seq) => Some(*seq),
+            .filter_map(|outcome| match outcome {
+                Outcome::Acknowledged(seq) => Some(*seq),
                 _ => None,
             })
             .max();
-        findings.check(last.is_some(), Wrong::Stuck, || {
+        findings.check(last.is_some(), Violation::Stuck, || {
             "no batch was acknowledged".to_owned()
         });
         let parse = |seq: u64, subject: &str, payload: &[u8]| -> Result<Row> {
@@ -63,40 +63,40 @@ impl Batches {
         println!(
             "{} of {} atomic batches are stored",
             rows[0].len() as u64 / SIZE,
-            fates.len()
+            outcomes.len()
         );
-        compare(fates, &rows[0], findings);
+        compare(outcomes, &rows[0], findings);
         Ok(())
     }
 }
 
-async fn run(node: usize, address: SocketAddr, world: Arc<World>) -> Fates {
-    let (mut fates, mut connection) = (Fates::new(), None);
+async fn run(node: usize, address: SocketAddr, world: Arc<RunState>) -> Outcomes {
+    let (mut outcomes, mut connection) = (Outcomes::new(), None);
     while !world.is_over() {
         if let Some(api) = &mut connection {
-            let subject = format!("{STREAM}.{node}.{}", fates.len());
-            let fate = within(TIMEOUT, publish(api, &subject, fates.len())).await;
-            if fate.is_err() {
+            let subject = format!("{STREAM}.{node}.{}", outcomes.len());
+            let outcome = within(TIMEOUT, publish(api, &subject, outcomes.len())).await;
+            if outcome.is_err() {
                 connection = None;
             }
-            fates.insert(subject, fate.unwrap_or(Fate::Unknown));
+            outcomes.insert(subject, outcome.unwrap_or(Outcome::Unknown));
         } else {
             connection = login(address).await.ok();
         }
         world.pause().await;
     }
-    fates
+    outcomes
 }
 
 /// Some batches are larger than a normal log entry, and some end with an expectation that fails.
-async fn publish(api: &mut Api, subject: &str, number: usize) -> Result<Fate> {
+async fn publish(api: &mut Api, subject: &str, number: usize) -> Result<Outcome> {
     let width = if number % 32 == 3 { 12_000 } else { 1 };
     for seq in 1..SIZE {
         let headers = [
             ("Nats-Batch-Id", subject),
             ("Nats-Batch-Sequence", &seq.to_string()),
         ];
-        api.send_raw(&publication(
+        api.send_raw(&encode_publish(
             subject,
             "",
             &headers,
@@ -117,41 +117,45 @@ async fn publish(api: &mut Api, subject: &str, number: usize) -> Result<Fate> {
     Ok(ack["seq"]
         .as_u64()
         .filter(|seq| *seq > 0)
-        .map_or(Fate::Refused, Fate::Acknowledged))
+        .map_or(Outcome::Refused, Outcome::Acknowledged))
 }
 
-fn compare(mut fates: Fates, rows: &[Row], findings: &Findings) {
+fn compare(mut outcomes: Outcomes, rows: &[Row], findings: &Findings) {
     for batch in rows.chunk_by(|one, other| one.1 == other.1) {
         let (last, subject, _) = &batch[batch.len() - 1];
-        let is_whole = batch.iter().map(|row| row.2).eq(1..=SIZE);
-        findings.check(is_whole, Wrong::Lost, || format!("incomplete batch: {batch:?}"));
-        let wrong = match fates.remove(subject) {
-            None => Wrong::Twice,
-            Some(Fate::Refused) => Wrong::TookEffect,
-            Some(Fate::Acknowledged(seq)) if seq != *last => Wrong::Disorder,
+        let is_complete = batch.iter().map(|row| row.2).eq(1..=SIZE);
+        findings.check(is_complete, Violation::Lost, || {
+            format!("incomplete batch: {batch:?}")
+        });
+        let violation = match outcomes.remove(subject) {
+            None => Violation::Twice,
+            Some(Outcome::Refused) => Violation::TookEffect,
+            Some(Outcome::Acknowledged(seq)) if seq != *last => Violation::Disorder,
             Some(_) => continue,
         };
-        findings.add(wrong, format!("batch {subject} at sequence {last}"));
+        findings.add(violation, format!("batch {subject} at sequence {last}"));
     }
-    for (subject, fate) in fates {
-        findings.check(!matches!(fate, Fate::Acknowledged(_)), Wrong::Lost, || {
-            format!("batch {subject}: {fate:?}")
-        });
+    for (subject, outcome) in outcomes {
+        findings.check(
+            !matches!(outcome, Outcome::Acknowledged(_)),
+            Violation::Lost,
+            || format!("batch {subject}: {outcome:?}"),
+        );
     }
 }
 
 #[test]
 fn finds_partial_missing_and_refused_batches() {
-    for (fate, stored, expected) in [
-        (Fate::Acknowledged(SIZE), SIZE, &[][..]),
-        (Fate::Unknown, 0, &[]),
-        (Fate::Unknown, SIZE - 1, &[Wrong::Lost]),
-        (Fate::Acknowledged(SIZE), 0, &[Wrong::Lost]),
-        (Fate::Refused, SIZE, &[Wrong::TookEffect]),
+    for (outcome, stored, expected) in [
+        (Outcome::Acknowledged(SIZE), SIZE, &[][..]),
+        (Outcome::Unknown, 0, &[]),
+        (Outcome::Unknown, SIZE - 1, &[Violation::Lost]),
+        (Outcome::Acknowledged(SIZE), 0, &[Violation::Lost]),
+        (Outcome::Refused, SIZE, &[Violation::TookEffect]),
     ] {
         let rows: Vec<Row> = (1..=stored).map(|seq| (seq, "a".to_owned(), seq)).collect();
         let findings = Findings::default();
-        compare([("a".to_owned(), fate)].into(), &rows, &findings);
+        compare([("a".to_owned(), outcome)].into(), &rows, &findings);
         assert_eq!(findings.kinds(), expected);
     }
 }

@@ -15,36 +15,36 @@ use tokio::time::sleep;
 
 use crate::nemesis::Nemesis;
 use crate::nodes::Nodes;
-use crate::peer::{Mosquitto, passes, retained};
+use crate::peer::{Mosquitto, assert_forwarded, retained};
 use crate::proxy::Proxy;
-use crate::run::{ALONE, Plan, prepare};
-use crate::sessions::{PATIENCE, PUBACK, PUBCOMP, PUBREC, PUBREL, Publisher, check};
-use crate::world::{World, Wrong, within};
+use crate::run::{Plan, RUN_LOCK, prepare};
+use crate::sessions::{PUBACK, PUBCOMP, PUBREC, PUBREL, Publisher, RESPONSE_TIMEOUT, check};
+use crate::world::{RunState, Violation, within};
 
 /// Each bridge's name, which is also its topic prefix, and its version.
 const BRIDGES: [(&str, &str); 2] = [("v5", "5"), ("v3", "3.1.1")];
 /// Timeout for a bridge to connect or catch up. It covers the longest reconnect backoff.
-const DRAIN: Duration = Duration::from_secs(150);
-const PACE: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(150);
+const INTERVAL: Duration = Duration::from_millis(100);
 const RETAINED_TOPICS: u64 = 16;
 
 type Numbers = BTreeMap<u64, Vec<u64>>;
 
 /// One direction of one bridge.
 #[derive(Clone)]
-struct Lane {
+struct Flow {
     id: u64,
     bridge: &'static str,
     prefix: String,
     sources: Vec<SocketAddr>,
     targets: Vec<SocketAddr>,
-    world: Arc<World>,
+    world: Arc<RunState>,
 }
 
 fn config(peer: SocketAddr) -> String {
     let bridges = BRIDGES.map(|(name, version)| {
         let topics = ["in", "out", "both"]
-            .map(|way| format!("{{filter: \"{name}/{way}/#\", direction: {way}, qos: 2}}"));
+            .map(|direction| format!("{{filter: \"{name}/{direction}/#\", direction: {direction}, qos: 2}}"));
         format!(
             "{{name: {name}, version: {version}, address: \"{peer}\", account: A, topics: [{}]}}",
             topics.join(", ")
@@ -54,8 +54,8 @@ fn config(peer: SocketAddr) -> String {
 }
 
 pub async fn run(plan: &Plan) -> Result<()> {
-    let _alone = ALONE.lock().await;
-    let (world, mut random, mut proxy) = (World::new(), Random::new(plan.seed), None);
+    let _run_lock = RUN_LOCK.lock().await;
+    let (world, mut random, mut proxy) = (RunState::new(), Random::new(plan.seed), None);
     let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
     let nodes = Nodes::start_with(plan.options, |host| {
         Ok(config(
@@ -70,7 +70,7 @@ pub async fn run(plan: &Plan) -> Result<()> {
     if result.is_err() {
         let directory =
             std::env::temp_dir().join(format!("torture-bridges-{}-{}", plan.seed, std::process::id()));
-        nemesis.nodes.keep_logs(&directory)?;
+        nemesis.nodes.save_logs(&directory)?;
         std::fs::write(directory.join("mosquitto.log"), mosquitto.server.log())?;
         result = result.context(format!("seed {}, logs in {}", plan.seed, directory.display()));
     }
@@ -79,75 +79,76 @@ pub async fn run(plan: &Plan) -> Result<()> {
 
 async fn torture(
     plan: &Plan,
-    world: &Arc<World>,
+    world: &Arc<RunState>,
     nemesis: &mut Nemesis,
     (proxy, peer): (Proxy, SocketAddr),
     mut random: Random,
 ) -> Result<()> {
     prepare(&nemesis.nodes).await?;
-    let (nodes, mut lanes) = (nemesis.nodes.addresses("mqtt"), JoinSet::new());
+    let (nodes, mut flows) = (nemesis.nodes.addresses("mqtt"), JoinSet::new());
     for (bridge, _) in BRIDGES {
-        let (probe, deadline) = (format!("{bridge}/in/probe"), Instant::now() + DRAIN);
-        while let Err(error) = within(Duration::from_secs(2), passes(peer, &probe, nodes[0])).await {
+        let (probe, deadline) = (format!("{bridge}/in/probe"), Instant::now() + DRAIN_TIMEOUT);
+        while let Err(error) = within(Duration::from_secs(2), assert_forwarded(peer, &probe, nodes[0])).await
+        {
             ensure!(Instant::now() < deadline, "{bridge} does not connect: {error}");
             world.pause().await;
         }
-        for (way, sources, targets) in [
+        for (direction, sources, targets) in [
             ("out", nodes.clone(), vec![peer]),
             ("in", vec![peer], nodes.clone()),
         ] {
-            let lane = Lane {
-                id: lanes.len() as u64,
+            let flow = Flow {
+                id: flows.len() as u64,
                 bridge,
-                prefix: format!("{bridge}/{way}/"),
+                prefix: format!("{bridge}/{direction}/"),
                 sources,
                 targets,
                 world: Arc::clone(world),
             };
-            let mut reader = lane.login("reader").connect(lane.targets[0]).await?;
+            let mut reader = flow.login("reader").connect(flow.targets[0]).await?;
             ensure!(
-                reader.subscribe(&format!("{}t/#", lane.prefix), 2).await? == 2,
+                reader.subscribe(&format!("{}t/#", flow.prefix), 2).await? == 2,
                 "QoS 2 is not granted"
             );
             reader.disconnect().await?;
-            lanes.spawn(lane.run(random.split()));
+            flows.spawn(flow.run(random.split()));
         }
     }
     let begun = Instant::now();
     while begun.elapsed() < plan.time && !world.is_stuck() {
-        nemesis.strike().await?;
+        nemesis.inject_next().await?;
         if random.chance(30) {
-            proxy.cut().await;
+            proxy.take_down().await;
             sleep(Duration::from_millis(random.within(0..2_000))).await;
             proxy.restore();
         }
     }
     nemesis.await_recovery().await?;
     // The last changes happen during an outage, so no later write can hide one that was missed.
-    proxy.cut().await;
-    sleep(20 * PACE).await;
+    proxy.take_down().await;
+    sleep(20 * INTERVAL).await;
     world.end();
-    sleep(5 * PACE).await;
+    sleep(5 * INTERVAL).await;
     proxy.restore();
-    lanes.join_all().await;
+    flows.join_all().await;
     compare_retained(world, nodes[0], peer).await?;
     println!(
         "{} faults, {} findings",
-        nemesis.strikes.len(),
+        nemesis.fault_events.len(),
         world.findings.count()
     );
     ensure!(world.findings.count() == 0, "{:?}", world.findings.first());
     Ok(())
 }
 
-async fn compare_retained(world: &World, node: SocketAddr, peer: SocketAddr) -> Result<()> {
-    let deadline = Instant::now() + DRAIN;
+async fn compare_retained(world: &RunState, node: SocketAddr, peer: SocketAddr) -> Result<()> {
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
         let (here, there) = (retained(node, "#").await?, retained(peer, "#").await?);
         if here == there || Instant::now() > deadline {
             for topic in here.keys().chain(there.keys()).collect::<HashSet<_>>() {
                 let (local, remote) = (here.get(topic), there.get(topic));
-                world.findings.check(local == remote, Wrong::Diverged, || {
+                world.findings.check(local == remote, Violation::Diverged, || {
                     format!("{topic} is {local:?} here and {remote:?} at the peer")
                 });
             }
@@ -155,13 +156,13 @@ async fn compare_retained(world: &World, node: SocketAddr, peer: SocketAddr) -> 
             ensure!(!here.is_empty(), "nothing is retained");
             return Ok(());
         }
-        sleep(PACE).await;
+        sleep(INTERVAL).await;
     }
 }
 
-impl Lane {
+impl Flow {
     fn login(&self, role: &str) -> Login {
-        Login::v5(&format!("{role}-{}", self.id)).keeping()
+        Login::v5(&format!("{role}-{}", self.id)).persistent()
     }
 
     async fn run(self, random: Random) {
@@ -178,10 +179,10 @@ impl Lane {
                     })
                 })
             };
-            let is_drained = tokio::time::timeout(DRAIN, got.subscribe().wait_for(has_all))
+            let is_drained = tokio::time::timeout(DRAIN_TIMEOUT, got.subscribe().wait_for(has_all))
                 .await
                 .is_ok();
-            self.world.findings.check(is_drained, Wrong::Stuck, || {
+            self.world.findings.check(is_drained, Violation::Stuck, || {
                 format!("{} does not drain", self.prefix)
             });
             println!(
@@ -194,7 +195,7 @@ impl Lane {
             let mut unreleased = HashSet::new();
             for address in self.targets.iter().cycle() {
                 let _ = self.read(*address, &mut unreleased, &got).await;
-                sleep(PACE).await;
+                sleep(INTERVAL).await;
             }
         };
         tokio::select! {
@@ -213,9 +214,11 @@ impl Lane {
         while !self.world.is_over()
             && let Some(address) = addresses.next()
         {
-            if let Ok(mut wire) = within(PATIENCE, login.connect(*address)).await {
-                while !self.world.is_over() && within(PATIENCE, publisher.step(&mut wire)).await.is_ok() {
-                    sleep(PACE).await;
+            if let Ok(mut wire) = within(RESPONSE_TIMEOUT, login.connect(*address)).await {
+                while !self.world.is_over()
+                    && within(RESPONSE_TIMEOUT, publisher.step(&mut wire)).await.is_ok()
+                {
+                    sleep(INTERVAL).await;
                 }
             }
             self.world.pause().await;
@@ -223,15 +226,15 @@ impl Lane {
         publisher.number
     }
 
-    /// Sets and deletes retained values at every QoS. Both flows of a bridge write to its two-way topics.
+    /// Sets and deletes retained values at every QoS. Both flows of a bridge write to its two-direction topics.
     async fn retain(&self, mut random: Random) {
         let login = Login::v5(&format!("retainer-{}", self.id));
         let mut wire = None;
         while !self.world.is_over() {
-            sleep(PACE).await;
+            sleep(INTERVAL).await;
             let Some(open) = &mut wire else {
                 let address = self.sources[random.within(0..self.sources.len() as u64) as usize];
-                wire = within(PATIENCE, login.connect(address)).await.ok();
+                wire = within(RESPONSE_TIMEOUT, login.connect(address)).await.ok();
                 continue;
             };
             let prefix = if random.chance(50) {
@@ -249,7 +252,7 @@ impl Lane {
                 payload,
             );
             if within(
-                PATIENCE,
+                RESPONSE_TIMEOUT,
                 open.publish(&message.qos(random.within(0..3) as u8).retained()),
             )
             .await
@@ -266,14 +269,14 @@ impl Lane {
         unreleased: &mut HashSet<u16>,
         got: &watch::Sender<Numbers>,
     ) -> Result<()> {
-        let mut wire = within(PATIENCE, self.login("reader").connect(address)).await?;
+        let mut wire = within(RESPONSE_TIMEOUT, self.login("reader").connect(address)).await?;
         loop {
-            match within(PATIENCE, wire.packet()).await? {
+            match within(RESPONSE_TIMEOUT, wire.packet()).await? {
                 Packet::Publish(message) => {
                     if message.qos < 2 || unreleased.insert(message.packet_id) {
                         let (id, number) = (
                             u64::from(message.topic.ends_with('1')),
-                            message.said().parse::<u64>()?,
+                            message.payload_text().parse::<u64>()?,
                         );
                         // Order is not checked: Mosquitto 2.0.11 lets new messages overtake queued ones.
                         got.send_modify(|got| {

@@ -11,18 +11,18 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use crate::cas::History;
-use crate::world::{World, login, within};
+use crate::world::{RunState, login, within};
 
 pub const STREAM: &str = "KV_torture";
 const KEYS: u64 = 4;
-const PATIENCE: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Error code for `wrong last sequence`: another client updated the key first.
 const CONFLICT: u64 = 10071;
-const NOTHING_THERE: u64 = 10037;
+const MESSAGE_NOT_FOUND: u64 = 10037;
 
 /// The API used to read a key.
 #[derive(Clone, Copy, Debug)]
-enum Way {
+enum ReadMode {
     /// Direct get, served by the client's own node.
     Direct,
     /// `STREAM.MSG.GET`, served by the leader.
@@ -33,11 +33,11 @@ enum Way {
 #[derive(Clone)]
 pub struct Bucket {
     history: Arc<Mutex<History>>,
-    world: Arc<World>,
+    world: Arc<RunState>,
 }
 
 impl Bucket {
-    pub fn new(world: &Arc<World>) -> Bucket {
+    pub fn new(world: &Arc<RunState>) -> Bucket {
         Bucket {
             history: Arc::new(Mutex::new(History::new(world.findings.clone()))),
             world: Arc::clone(world),
@@ -59,57 +59,58 @@ impl Bucket {
 
     /// Runs one client against one node until the run ends. Returns the number of successful steps.
     pub async fn run(self, client: String, address: SocketAddr, mut random: Random) -> u64 {
-        let (mut number, mut answers) = (0, 0);
+        let (mut number, mut responses) = (0, 0);
         while !self.world.is_over() {
             if let Ok(mut api) = login(address).await {
                 // Ignore the error: operations without a response keep an unknown outcome.
                 while !self.world.is_over()
                     && let Ok(()) = self.step(&client, &mut number, &mut api, &mut random).await
                 {
-                    answers += 1;
+                    responses += 1;
                 }
             }
             self.world.pause().await;
         }
-        answers
+        responses
     }
 
     /// Reads a random key, then updates it half of the time.
     async fn step(&self, client: &str, number: &mut u64, api: &mut Api, random: &mut Random) -> Result<()> {
         let key = format!("$KV.torture.key{}", random.within(0..KEYS));
-        let way = if random.chance(20) {
-            Way::Leader
+        let mode = if random.chance(20) {
+            ReadMode::Leader
         } else {
-            Way::Direct
+            ReadMode::Direct
         };
-        let (begun, begun_ms) = (self.history().begin(&key), self.world.now_ms());
-        let (revision, value) = within(PATIENCE, last(api, &key, way)).await?;
+        let (min_revision, begun_ms) = (self.history().begin(&key), self.world.now_ms());
+        let (revision, value) = within(RESPONSE_TIMEOUT, read_last(api, &key, mode)).await?;
         let now_ms = self.world.now_ms();
-        let how = format!("{client}'s read ({way:?}, {begun_ms} to {now_ms} ms)");
-        self.history().read(begun, &key, revision, &value, &how);
+        let description = format!("{client}'s read ({mode:?}, {begun_ms} to {now_ms} ms)");
+        self.history()
+            .read(min_revision, &key, revision, &value, &description);
         if random.chance(50) {
             *number += 1;
             let value = format!("{client}.{number} {revision}");
-            within(PATIENCE, self.set(api, &key, revision, &value)).await?;
+            within(RESPONSE_TIMEOUT, self.set(api, &key, revision, &value)).await?;
         }
         tokio::time::sleep(Duration::from_millis(random.within(0..6))).await;
         Ok(())
     }
 
     async fn set(&self, api: &mut Api, key: &str, expected: u64, value: &str) -> Result<()> {
-        let begun = self.history().send(key, value);
+        let min_revision = self.history().send(key, value);
         let revision = expected.to_string();
         let headers = [("Nats-Expected-Last-Subject-Sequence", revision.as_str())];
-        let answer = api.request(key, &headers, value.as_bytes()).await?;
-        if answer.status().is_some() {
-            self.history().refuse(begun, key, expected, value, None);
+        let response = api.request(key, &headers, value.as_bytes()).await?;
+        if response.status().is_some() {
+            self.history().refuse(min_revision, key, expected, value, None);
             bail!("nobody took it");
         }
-        let answer: Value = serde_json::from_slice(&answer.payload)?;
-        let error = &answer["error"];
+        let response: Value = serde_json::from_slice(&response.payload)?;
+        let error = &response["error"];
         if error.is_null() {
-            let revision = answer["seq"].as_u64().context("a revision")?;
-            self.history().set(begun, key, revision, value);
+            let revision = response["seq"].as_u64().context("a revision")?;
+            self.history().set(min_revision, key, revision, value);
             return Ok(());
         }
         let actual = match error["err_code"] == CONFLICT {
@@ -118,42 +119,42 @@ impl Bucket {
                 .and_then(|text| text.rsplit(' ').next()?.parse().ok()),
             false => None,
         };
-        self.history().refuse(begun, key, expected, value, actual);
+        self.history().refuse(min_revision, key, expected, value, actual);
         Ok(())
     }
 }
 
 /// Returns a key's latest revision and value, or revision 0 if the key does not exist.
-async fn last(api: &mut Api, key: &str, way: Way) -> Result<(u64, String)> {
-    match way {
-        Way::Direct => last_direct(api, key).await,
-        Way::Leader => last_of_leader(api, key).await,
+async fn read_last(api: &mut Api, key: &str, mode: ReadMode) -> Result<(u64, String)> {
+    match mode {
+        ReadMode::Direct => read_last_direct(api, key).await,
+        ReadMode::Leader => read_last_from_leader(api, key).await,
     }
 }
 
-async fn last_direct(api: &mut Api, key: &str) -> Result<(u64, String)> {
+async fn read_last_direct(api: &mut Api, key: &str) -> Result<(u64, String)> {
     let subject = format!("$JS.API.DIRECT.GET.{STREAM}.{key}");
-    let answer = api.request(&subject, &[], b"").await?;
-    match answer.status() {
+    let response = api.request(&subject, &[], b"").await?;
+    match response.status() {
         None => {
-            let revision = answer.header("Nats-Sequence").context("a revision")?.parse()?;
-            Ok((revision, answer.text()))
+            let revision = response.header("Nats-Sequence").context("a revision")?.parse()?;
+            Ok((revision, response.text()))
         }
         Some(404) => Ok((0, String::new())),
         Some(status) => bail!("status {status}"),
     }
 }
 
-async fn last_of_leader(api: &mut Api, key: &str) -> Result<(u64, String)> {
+async fn read_last_from_leader(api: &mut Api, key: &str) -> Result<(u64, String)> {
     let subject = format!("STREAM.MSG.GET.{STREAM}");
-    let answer = api.call(&subject, &json!({"last_by_subj": key})).await?;
-    if answer["error"]["err_code"] == NOTHING_THERE {
+    let response = api.call(&subject, &json!({"last_by_subj": key})).await?;
+    if response["error"]["err_code"] == MESSAGE_NOT_FOUND {
         return Ok((0, String::new()));
     }
-    let Some(revision) = answer["message"]["seq"].as_u64() else {
-        bail!("{answer}")
+    let Some(revision) = response["message"]["seq"].as_u64() else {
+        bail!("{response}")
     };
-    let data = answer["message"]["data"].as_str().unwrap_or_default();
+    let data = response["message"]["data"].as_str().unwrap_or_default();
     let value = data_encoding::BASE64.decode(data.as_bytes()).context("a value")?;
     Ok((revision, String::from_utf8(value)?))
 }

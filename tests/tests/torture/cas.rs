@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use anyhow::{Context, Result};
 
-use crate::world::{Findings, Wrong};
+use crate::world::{Findings, Violation};
 
 /// A revision of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Step {
 #[derive(Default)]
 pub struct History {
     /// The highest observed revision of each key, and the operation that reported it.
-    told: BTreeMap<String, (u64, String)>,
+    highest: BTreeMap<String, (u64, String)>,
     /// Key and value of each acknowledged or read revision.
     seen: BTreeMap<u64, (String, String)>,
     pub acknowledged: u64,
@@ -56,7 +56,7 @@ impl History {
 
     /// Returns the lowest revision of `key` that an operation starting now may observe.
     pub fn begin(&self, key: &str) -> u64 {
-        self.told.get(key).map_or(0, |(revision, _)| *revision)
+        self.highest.get(key).map_or(0, |(revision, _)| *revision)
     }
 
     /// Records an attempted write. Returns the same as [`History::begin`].
@@ -70,58 +70,59 @@ impl History {
         self.seen.keys().next_back().copied()
     }
 
-    fn tell(&mut self, key: &str, revision: u64, by: &str) {
-        let told = self.told.entry(key.to_owned()).or_default();
-        if revision > told.0 {
-            *told = (revision, by.to_owned());
+    fn raise_highest(&mut self, key: &str, revision: u64, source: &str) {
+        let highest = self.highest.entry(key.to_owned()).or_default();
+        if revision > highest.0 {
+            *highest = (revision, source.to_owned());
         }
     }
 
-    fn see(&mut self, key: &str, revision: u64, value: &str) {
+    fn record_value(&mut self, key: &str, revision: u64, value: &str) {
         if revision == 0 {
             return;
         }
         let now = (key.to_owned(), value.to_owned());
         let seen = self.seen.entry(revision).or_insert_with(|| now.clone());
-        self.findings.check(*seen == now, Wrong::Diverged, || {
+        self.findings.check(*seen == now, Violation::Diverged, || {
             format!("{revision} was {seen:?}, and is {now:?}")
         });
     }
 
     /// Records a read. `min_revision` is the result of [`History::begin`] from before the read.
-    pub fn read(&mut self, begun: u64, key: &str, revision: u64, value: &str, how: &str) {
-        self.findings.check(revision >= begun, Wrong::Stale, || {
-            let told = self.told.get(key);
-            format!("{how} shows {key} at {revision}: {begun} was known before it began, now {told:?}")
+    pub fn read(&mut self, min_revision: u64, key: &str, revision: u64, value: &str, description: &str) {
+        self.findings.check(revision >= min_revision, Violation::Stale, || {
+            let highest = self.highest.get(key);
+            format!("{description} shows {key} at {revision}: {min_revision} was known before it began, now {highest:?}")
         });
         self.findings
-            .check(!self.refused.contains(value), Wrong::TookEffect, || {
-                format!("{how} shows {key} at {revision} with a value that was refused: {value}")
+            .check(!self.refused.contains(value), Violation::TookEffect, || {
+                format!("{description} shows {key} at {revision} with a value that was refused: {value}")
             });
-        self.tell(key, revision, how);
-        self.see(key, revision, value);
+        self.raise_highest(key, revision, description);
+        self.record_value(key, revision, value);
     }
 
-    pub fn set(&mut self, begun: u64, key: &str, revision: u64, value: &str) {
-        self.findings.check(revision > begun, Wrong::Backwards, || {
-            format!("{key} is set at {revision}: {begun} was known before it began")
-        });
+    pub fn set(&mut self, min_revision: u64, key: &str, revision: u64, value: &str) {
+        self.findings
+            .check(revision > min_revision, Violation::Backwards, || {
+                format!("{key} is set at {revision}: {min_revision} was known before it began")
+            });
         self.acknowledged += 1;
-        self.tell(key, revision, &format!("the acknowledgement of {value}"));
-        self.see(key, revision, value);
+        self.raise_highest(key, revision, &format!("the acknowledgement of {value}"));
+        self.record_value(key, revision, value);
     }
 
     /// Records a refused write. `actual` is the key's current revision, if the broker reported it.
-    pub fn refuse(&mut self, begun: u64, key: &str, expected: u64, value: &str, actual: Option<u64>) {
+    pub fn refuse(&mut self, min_revision: u64, key: &str, expected: u64, value: &str, actual: Option<u64>) {
         self.refused.insert(value.to_owned());
         let Some(actual) = actual else { return };
         self.findings
-            .check(actual != expected && actual >= begun, Wrong::Stale, || {
+            .check(actual != expected && actual >= min_revision, Violation::Stale, || {
                 format!(
-                    "{key} is said to be at {actual}, {expected} was expected, {begun} was known before it began"
+                    "{key} is said to be at {actual}, {expected} was expected, {min_revision} was known before it began"
                 )
             });
-        self.tell(key, actual, &format!("the refusal of {value}"));
+        self.raise_highest(key, actual, &format!("the refusal of {value}"));
     }
 
     /// Compares the history with all stored revisions, given in order.
@@ -132,34 +133,34 @@ impl History {
         let by_revision: BTreeMap<u64, &Step> = steps.iter().map(|step| (step.revision, step)).collect();
         for step in steps {
             let before = last.insert(&step.key, step.revision).unwrap_or(0);
-            findings.check(before == step.expected, Wrong::Twice, || {
+            findings.check(before == step.expected, Violation::Twice, || {
                 format!("{step:?} replaced revision {before}")
             });
-            findings.check(values.insert(&step.value), Wrong::Twice, || {
+            findings.check(values.insert(&step.value), Violation::Twice, || {
                 format!("{step:?} is there again")
             });
-            findings.check(!self.refused.contains(&step.value), Wrong::TookEffect, || {
+            findings.check(!self.refused.contains(&step.value), Violation::TookEffect, || {
                 format!("{step:?} was refused")
             });
             let is_sent = self.sent.get(&step.value) == Some(&step.key);
-            findings.check(is_sent, Wrong::Invented, || format!("{step:?}"));
+            findings.check(is_sent, Violation::Invented, || format!("{step:?}"));
         }
         for (revision, (key, value)) in &self.seen {
             let step = by_revision.get(revision);
-            let is_it = step.is_some_and(|step| (&step.key, &step.value) == (key, value));
-            findings.check(is_it, Wrong::Lost, || {
+            let is_same = step.is_some_and(|step| (&step.key, &step.value) == (key, value));
+            findings.check(is_same, Violation::Lost, || {
                 format!("revision {revision} was {value:?} of {key}, and is {step:?}")
             });
         }
         // Acknowledged and read revisions were checked above; the remaining ones were reported by refusals.
-        let said = self
-            .told
+        let from_refusals = self
+            .highest
             .iter()
             .filter(|(_, (revision, _))| !self.seen.contains_key(revision));
-        for (key, (revision, by)) in said {
-            let is_its_own = by_revision.get(revision).is_some_and(|step| step.key == *key);
-            findings.check(*revision == 0 || is_its_own, Wrong::Invented, || {
-                format!("{key} was never at {revision}, as {by} says")
+        for (key, (revision, source)) in from_refusals {
+            let is_same_key = by_revision.get(revision).is_some_and(|step| step.key == *key);
+            findings.check(*revision == 0 || is_same_key, Violation::Invented, || {
+                format!("{key} was never at {revision}, as {source} says")
             });
         }
     }
@@ -178,19 +179,19 @@ mod tests {
         }
     }
 
-    fn wrongs(work: impl FnOnce(&mut History)) -> Vec<Wrong> {
+    fn violations(scenario: impl FnOnce(&mut History)) -> Vec<Violation> {
         let findings = Findings::default();
         let mut history = History::new(findings.clone());
         for value in ["a", "b", "c"] {
             history.send("k", value);
         }
-        work(&mut history);
+        scenario(&mut history);
         findings.kinds()
     }
 
     #[test]
-    fn what_holds_is_let_pass() {
-        let found = wrongs(|history| {
+    fn a_valid_history_passes() {
+        let found = violations(|history| {
             history.set(0, "k", 1, "a");
             history.read(1, "k", 1, "a", "");
             history.refuse(1, "k", 0, "b", Some(1));
@@ -202,79 +203,79 @@ mod tests {
 
     #[test]
     fn a_stale_read_is_found() {
-        let found = wrongs(|history| {
+        let found = violations(|history| {
             history.set(0, "k", 1, "a");
             history.set(1, "k", 2, "b");
-            let begun = history.begin("k");
-            history.read(begun, "k", 1, "a", "");
+            let min_revision = history.begin("k");
+            history.read(min_revision, "k", 1, "a", "");
         });
-        assert_eq!(found, [Wrong::Stale]);
+        assert_eq!(found, [Violation::Stale]);
     }
 
     #[test]
-    fn two_who_replace_one_revision_are_found() {
-        let found = wrongs(|history| history.check(&[step(1, 0, "a"), step(2, 1, "b"), step(3, 1, "c")]));
-        assert_eq!(found, [Wrong::Twice]);
+    fn two_updates_of_one_revision_are_found() {
+        let found = violations(|history| history.check(&[step(1, 0, "a"), step(2, 1, "b"), step(3, 1, "c")]));
+        assert_eq!(found, [Violation::Twice]);
     }
 
     #[test]
     fn a_lost_update_is_found() {
-        let found = wrongs(|history| {
+        let found = violations(|history| {
             history.set(0, "k", 1, "a");
             history.check(&[]);
         });
-        assert_eq!(found, [Wrong::Lost]);
+        assert_eq!(found, [Violation::Lost]);
     }
 
     #[test]
     fn a_refusal_that_took_effect_is_found() {
-        let found = wrongs(|history| {
+        let found = violations(|history| {
             history.refuse(0, "k", 0, "a", None);
             history.check(&[step(1, 0, "a")]);
         });
-        assert_eq!(found, [Wrong::TookEffect]);
+        assert_eq!(found, [Violation::TookEffect]);
     }
 
     #[test]
     fn a_wrong_refusal_is_found() {
-        let found = wrongs(|history| {
+        let found = violations(|history| {
             history.set(0, "k", 5, "a");
             history.refuse(5, "k", 5, "b", Some(5));
             history.refuse(5, "k", 5, "c", Some(4));
         });
-        assert_eq!(found, [Wrong::Stale, Wrong::Stale]);
+        assert_eq!(found, [Violation::Stale, Violation::Stale]);
     }
 
     #[test]
-    fn another_value_at_a_revision_is_found() {
-        let found = wrongs(|history| {
+    fn conflicting_values_at_one_revision_are_found() {
+        let found = violations(|history| {
             history.set(0, "k", 1, "a");
             history.read(1, "k", 1, "b", "");
         });
-        assert_eq!(found, [Wrong::Diverged]);
+        assert_eq!(found, [Violation::Diverged]);
     }
 
     #[test]
-    fn an_answer_for_another_key_is_found() {
-        let found = wrongs(|history| {
+    fn a_response_for_another_key_is_found() {
+        let found = violations(|history| {
             history.set(0, "k", 1, "a");
             history.read(0, "other", 1, "a", "");
         });
-        assert_eq!(found, [Wrong::Diverged]);
+        assert_eq!(found, [Violation::Diverged]);
     }
 
     #[test]
-    fn what_nobody_sent_is_found() {
-        let found = wrongs(|history| history.check(&[step(1, 0, "strange")]));
-        assert_eq!(found, [Wrong::Invented]);
+    fn a_value_that_was_never_sent_is_found() {
+        let found = violations(|history| history.check(&[step(1, 0, "strange")]));
+        assert_eq!(found, [Violation::Invented]);
     }
 
     #[test]
-    fn a_refusal_for_a_revision_that_never_was_is_found() {
-        let found = wrongs(|history| {
+    fn a_refusal_with_a_nonexistent_revision_is_found() {
+        let found = violations(|history| {
             history.refuse(0, "k", 0, "b", Some(9));
             history.check(&[step(1, 0, "a")]);
         });
-        assert_eq!(found, [Wrong::Invented]);
+        assert_eq!(found, [Violation::Invented]);
     }
 }

@@ -7,15 +7,15 @@
 
 mod acks;
 mod append;
-mod appended;
+mod append_checker;
 mod batches;
-mod bite;
 mod bridges;
 mod bucket;
 mod cas;
+mod consumer;
 mod crossings;
 mod damage;
-mod look;
+mod final_check;
 mod nemesis;
 mod net;
 mod nodes;
@@ -29,12 +29,12 @@ mod queues;
 mod receipts;
 mod report;
 mod run;
+mod self_test;
 mod sessions;
 mod signs;
 mod sources;
 mod timeline;
 mod transactions;
-mod work;
 mod world;
 
 use std::str::FromStr;
@@ -45,7 +45,7 @@ use nemesis::{FAULTS, Fault};
 use nodes::Options;
 use run::Plan;
 
-fn variable<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(name: &str, default: T) -> Result<T> {
+fn env_or<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(name: &str, default: T) -> Result<T> {
     match std::env::var(name) {
         Ok(text) => text.parse().with_context(|| format!("{name}={text}")),
         Err(_) => Ok(default),
@@ -63,7 +63,7 @@ fn faults() -> Vec<Fault> {
 }
 
 /// Runs one torture test and fails on any violation. Runs are serialized, and take over four minutes in total.
-async fn loses_nothing(nodes: usize, minutes: f64, small_disks: bool) -> Result<()> {
+async fn run_and_check(nodes: usize, minutes: f64, small_disks: bool) -> Result<()> {
     let mut faults = faults();
     ensure!(!faults.is_empty(), "TORTURE_FAULTS names none");
     faults.retain(|fault| (*fault == Fault::SmallDisks) == small_disks);
@@ -71,13 +71,13 @@ async fn loses_nothing(nodes: usize, minutes: f64, small_disks: bool) -> Result<
         return Ok(());
     }
     let plan = Plan {
-        seed: variable("TORTURE_SEED", 1)?,
+        seed: env_or("TORTURE_SEED", 1)?,
         time: Duration::from_secs_f64(minutes * 60.0),
         options: Options {
             count: nodes,
             with_power: !small_disks,
         },
-        disks_lie: false,
+        fake_fsync: false,
         faults,
     };
     let report = run::run(&plan).await?;
@@ -90,14 +90,14 @@ async fn loses_nothing(nodes: usize, minutes: f64, small_disks: bool) -> Result<
         )?;
         println!("report: {}", file.display());
     }
-    report.must_be_clean()
+    report.ensure_clean()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_cluster_loses_nothing() -> Result<()> {
-    loses_nothing(
-        variable("TORTURE_NODES", 3)?,
-        variable("TORTURE_MINUTES", 2.0)?,
+    run_and_check(
+        env_or("TORTURE_NODES", 3)?,
+        env_or("TORTURE_MINUTES", 2.0)?,
         false,
     )
     .await
@@ -105,26 +105,26 @@ async fn a_cluster_loses_nothing() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn five_nodes_lose_nothing() -> Result<()> {
-    loses_nothing(5, 1.5, false).await
+    run_and_check(5, 1.5, false).await
 }
 
 /// Always short, because the other workloads' streams have no limits and would fill the disks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn a_cluster_loses_nothing_on_small_disks() -> Result<()> {
-    loses_nothing(variable("TORTURE_NODES", 3)?, 0.1, true).await
+    run_and_check(env_or("TORTURE_NODES", 3)?, 0.1, true).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn bridges_lose_nothing() -> Result<()> {
     let plan = Plan {
-        seed: variable("TORTURE_SEED", 1)?,
-        time: Duration::from_secs_f64(variable("TORTURE_MINUTES", 0.25)? * 60.0),
+        seed: env_or("TORTURE_SEED", 1)?,
+        time: Duration::from_secs_f64(env_or("TORTURE_MINUTES", 0.25)? * 60.0),
         options: Options {
-            count: variable("TORTURE_NODES", 3)?,
+            count: env_or("TORTURE_NODES", 3)?,
             with_power: true,
         },
-        disks_lie: false,
+        fake_fsync: false,
         faults: faults()
             .into_iter()
             .filter(|fault| *fault != Fault::SmallDisks)

@@ -15,13 +15,13 @@ use crate::append;
 use crate::damage::Damage;
 use crate::net::pairs;
 use crate::nodes::Nodes;
-use crate::timeline::Strike;
-use crate::world::{World, Wrong, login, within};
+use crate::timeline::FaultEvent;
+use crate::world::{RunState, Violation, login, within};
 
 /// Timeout for all nodes to work again. It is long enough that, even on a busy machine, exceeding it means the cluster is stuck.
 /// The report shows the actual times.
-const RECOVERY: Duration = Duration::from_secs(120);
-const ANSWER: Duration = Duration::from_secs(5);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Free space per disk during [`Fault::SmallDisks`].
 pub const FREE_BYTES: u64 = 64 << 20;
 /// Clock skew; less than the duplicate windows and timeouts that the clients rely on.
@@ -41,14 +41,14 @@ pub enum Fault {
     IsolateLeader,
     IsolateOne,
     Halves,
-    LeaderDeaf,
-    LeaderMute,
+    DropToLeader,
+    DropFromLeader,
     OneWay,
     SlowLinks,
     SmallDisks,
-    FlipOne,
-    CutOne,
-    LoseOne,
+    FlipBits,
+    TruncateFile,
+    DeleteFile,
     PowerOne,
     PowerAll,
 }
@@ -66,14 +66,14 @@ pub const FAULTS: [(Fault, &str); 22] = [
     (Fault::IsolateLeader, "leader alone"),
     (Fault::IsolateOne, "one alone"),
     (Fault::Halves, "halves"),
-    (Fault::LeaderDeaf, "nothing to the leader"),
-    (Fault::LeaderMute, "nothing from the leader"),
+    (Fault::DropToLeader, "nothing to the leader"),
+    (Fault::DropFromLeader, "nothing from the leader"),
     (Fault::OneWay, "one link, one way"),
     (Fault::SlowLinks, "slow links, large messages"),
     (Fault::SmallDisks, "small disks, one node down"),
-    (Fault::FlipOne, "flipped bytes in one"),
-    (Fault::CutOne, "a cut file in one"),
-    (Fault::LoseOne, "a lost file in one"),
+    (Fault::FlipBits, "flipped bytes in one"),
+    (Fault::TruncateFile, "a cut file in one"),
+    (Fault::DeleteFile, "a lost file in one"),
     (Fault::PowerOne, "power loss of one"),
     (Fault::PowerAll, "power loss of all"),
 ];
@@ -84,17 +84,17 @@ impl Fault {
     }
 
     /// Whether the fault targets the current leader.
-    pub fn is_for_leader(self) -> bool {
-        use Fault::{ClockSkew, IsolateLeader, KillLeader, LeaderDeaf, LeaderMute, PauseLeader};
+    pub fn targets_leader(self) -> bool {
+        use Fault::{ClockSkew, DropFromLeader, DropToLeader, IsolateLeader, KillLeader, PauseLeader};
         matches!(
             self,
-            ClockSkew | KillLeader | PauseLeader | IsolateLeader | LeaderDeaf | LeaderMute
+            ClockSkew | KillLeader | PauseLeader | IsolateLeader | DropToLeader | DropFromLeader
         )
     }
 
     /// Whether the fault corrupts a node's files.
     pub fn is_damage(self) -> bool {
-        (Fault::FlipOne..=Fault::LoseOne).contains(&self)
+        (Fault::FlipBits..=Fault::DeleteFile).contains(&self)
     }
 
     pub fn needs_power(self) -> bool {
@@ -109,7 +109,7 @@ impl Fault {
 
 /// Statistics for one kind of fault.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Tally {
+pub struct FaultStats {
     pub times: u64,
     /// The longest time without an acknowledgement, from injection until recovery.
     pub gap_ms: u64,
@@ -119,37 +119,37 @@ pub struct Tally {
 
 pub struct Nemesis {
     pub nodes: Nodes,
-    pub tallies: BTreeMap<Fault, Tally>,
-    pub strikes: Vec<Strike>,
+    pub fault_stats: BTreeMap<Fault, FaultStats>,
+    pub fault_events: Vec<FaultEvent>,
     pub lost_bytes: u64,
     pub lost_names: u64,
     pub faults: Vec<Fault>,
     /// Faults not yet injected in the current round.
-    left: Vec<Fault>,
+    remaining: Vec<Fault>,
     /// The only node whose files may be corrupted.
-    frail: usize,
+    damage_target: usize,
     /// The last message that the current fault published.
     bulk: Option<Stored>,
     random: Random,
-    world: Arc<World>,
+    world: Arc<RunState>,
 }
 
 impl Nemesis {
     /// Creates a nemesis that chooses from `faults`, except those that this machine does not support.
-    pub fn new(nodes: Nodes, faults: &[Fault], mut random: Random, world: &Arc<World>) -> Nemesis {
-        let can = |fault: &Fault| {
+    pub fn new(nodes: Nodes, faults: &[Fault], mut random: Random, world: &Arc<RunState>) -> Nemesis {
+        let is_supported = |fault: &Fault| {
             (nodes.network.is_some() || !fault.needs_network())
                 && (nodes.has_power() || !fault.needs_power())
                 && (!nodes.disks.is_empty() || *fault != Fault::SmallDisks)
         };
         Nemesis {
-            faults: faults.iter().copied().filter(can).collect(),
-            left: Vec::new(),
+            faults: faults.iter().copied().filter(is_supported).collect(),
+            remaining: Vec::new(),
             bulk: None,
-            frail: random.within(0..nodes.len() as u64) as usize,
+            damage_target: random.within(0..nodes.len() as u64) as usize,
             nodes,
-            tallies: BTreeMap::new(),
-            strikes: Vec::new(),
+            fault_stats: BTreeMap::new(),
+            fault_events: Vec::new(),
             lost_bytes: 0,
             lost_names: 0,
             random,
@@ -158,25 +158,25 @@ impl Nemesis {
     }
 
     /// Picks a random fault. None repeats until all have been used.
-    fn fault(&mut self) -> Fault {
-        if self.left.is_empty() {
-            self.left.clone_from(&self.faults);
+    fn next_fault(&mut self) -> Fault {
+        if self.remaining.is_empty() {
+            self.remaining.clone_from(&self.faults);
         }
-        let chosen = self.random.within(0..self.left.len() as u64);
-        self.left.swap_remove(chosen as usize)
+        let chosen = self.random.within(0..self.remaining.len() as u64);
+        self.remaining.swap_remove(chosen as usize)
     }
 
     /// Injects one fault for a random time, heals it, and waits until all nodes work again. An error ends the run.
-    pub async fn strike(&mut self) -> Result<()> {
+    pub async fn inject_next(&mut self) -> Result<()> {
         sleep(Duration::from_millis(self.random.within(200..2000))).await;
-        let fault = self.fault();
+        let fault = self.next_fault();
         let begun_ms = self.world.now_ms();
         println!("{begun_ms:>8} ms: {}", fault.name());
         self.world.take_gap_ms();
-        self.begin(fault).await.with_context(|| fault.name())?;
+        self.inject(fault).await.with_context(|| fault.name())?;
         sleep(Duration::from_millis(self.random.within(100..5000))).await;
         while fault.name().starts_with("kill") && self.random.chance(20) {
-            self.kill_starting().await?;
+            self.kill_during_startup().await?;
         }
         self.nodes
             .heal()
@@ -184,37 +184,37 @@ impl Nemesis {
         let healed_ms = self.world.now_ms();
         let mut recovered = self.await_recovery().await;
         if recovered.is_ok() && fault.is_damage() {
-            recovered = self.await_whole().await;
+            recovered = self.await_full_replication().await;
         }
         if recovered.is_ok() {
             recovered = self.await_bulk().await;
         }
         let recovered_ms = self.world.now_ms();
-        self.strikes.push(Strike {
+        self.fault_events.push(FaultEvent {
             fault,
             begun_ms,
             healed_ms,
             recovered_ms,
         });
-        let tally = self.tallies.entry(fault).or_default();
-        tally.times += 1;
-        tally.gap_ms = tally.gap_ms.max(self.world.take_gap_ms());
-        tally.recovery_ms = tally.recovery_ms.max(recovered_ms - healed_ms);
+        let stats = self.fault_stats.entry(fault).or_default();
+        stats.times += 1;
+        stats.gap_ms = stats.gap_ms.max(self.world.take_gap_ms());
+        stats.recovery_ms = stats.recovery_ms.max(recovered_ms - healed_ms);
         if let Err(error) = recovered {
-            let what = format!(
-                "{} ms: {RECOVERY:?} after {}: {error:#}",
+            let description = format!(
+                "{} ms: {RECOVERY_TIMEOUT:?} after {}: {error:#}",
                 self.world.now_ms(),
                 fault.name()
             );
-            self.world.findings.add(Wrong::Stuck, what);
+            self.world.findings.add(Violation::Stuck, description);
         }
         Ok(())
     }
 
-    pub async fn begin(&mut self, fault: Fault) -> Result<()> {
+    pub async fn inject(&mut self, fault: Fault) -> Result<()> {
         let count = self.nodes.len();
         let victim = self.victim(fault).await;
-        let majority: Vec<usize> = (0..=count / 2).map(|more| (victim + more) % count).collect();
+        let majority: Vec<usize> = (0..=count / 2).map(|offset| (victim + offset) % count).collect();
         let all: Vec<usize> = (0..count).collect();
         match fault {
             Fault::KillOne | Fault::KillLeader => self.kill(&[victim], None),
@@ -238,9 +238,9 @@ impl Nemesis {
             Fault::PauseMajority => majority
                 .iter()
                 .try_for_each(|node| self.nodes.signal(*node, Signal::STOP)),
-            Fault::FlipOne => self.hurt(victim, Damage::Flip),
-            Fault::CutOne => self.hurt(victim, Damage::Cut),
-            Fault::LoseOne => self.hurt(victim, Damage::Lose),
+            Fault::FlipBits => self.corrupt(victim, Damage::Flip),
+            Fault::TruncateFile => self.corrupt(victim, Damage::Truncate),
+            Fault::DeleteFile => self.corrupt(victim, Damage::Delete),
             Fault::PowerOne => self.lose_power(&[victim]),
             Fault::PowerAll => self.lose_power(&all),
             Fault::SlowLinks => {
@@ -261,7 +261,7 @@ impl Nemesis {
                 self.publish_bulk((victim + 1) % count, 3 * (FREE_BYTES >> 20), 1 << 20)
                     .await
             }
-            _ => self.cut(fault, victim, &majority),
+            _ => self.partition(fault, victim, &majority),
         }
     }
 
@@ -277,7 +277,7 @@ impl Nemesis {
         let Some(last) = self.bulk.take() else {
             return Ok(());
         };
-        self.await_whole().await?;
+        self.await_full_replication().await?;
         for address in self.nodes.addresses("nats") {
             last.await_at(address).await?;
         }
@@ -289,9 +289,9 @@ impl Nemesis {
     async fn victim(&mut self, fault: Fault) -> usize {
         let any = self.random.within(0..self.nodes.len() as u64) as usize;
         match fault {
-            _ if fault.is_for_leader() => self.leader().await.unwrap_or(any),
+            _ if fault.targets_leader() => self.leader().await.unwrap_or(any),
             // Always the same node, so that undetected corruption never reaches a majority.
-            _ if fault.is_damage() => self.frail,
+            _ if fault.is_damage() => self.damage_target,
             _ => any,
         }
     }
@@ -299,12 +299,12 @@ impl Nemesis {
     /// Returns the leader of the append workload's stream.
     pub async fn leader(&self) -> Result<usize> {
         for node in 0..self.nodes.len() {
-            let asked = async {
+            let request = async {
                 let mut api = login(self.nodes.address(node)).await?;
                 let subject = format!("STREAM.INFO.{}", append::STREAM);
-                api.done(&subject, &serde_json::Value::Null).await
+                api.call_ok(&subject, &serde_json::Value::Null).await
             };
-            let Ok(info) = within(ANSWER, asked).await else {
+            let Ok(info) = within(RESPONSE_TIMEOUT, request).await else {
                 continue;
             };
             let name = info["cluster"]["leader"].as_str().unwrap_or_default();
@@ -322,17 +322,17 @@ impl Nemesis {
         Ok(())
     }
 
-    fn hurt(&mut self, victim: usize, damage: Damage) -> Result<()> {
+    fn corrupt(&mut self, victim: usize, damage: Damage) -> Result<()> {
         if !self.nodes.down().contains(&victim) {
             self.kill(&[victim], None)?;
         }
-        let hurt = self.nodes.hurt(victim, damage, &mut self.random)?;
-        println!("            n{victim}: {hurt}");
+        let description = self.nodes.corrupt(victim, damage, &mut self.random)?;
+        println!("            n{victim}: {description}");
         Ok(())
     }
 
     fn lose_power(&mut self, numbers: &[usize]) -> Result<()> {
-        let loss = match self.nodes.disks_lie {
+        let loss = match self.nodes.fake_fsync {
             // Torn writes would be detected as corruption before a checker could report lost messages.
             true => Loss::Everything,
             false => [Loss::Everything, Loss::Some][self.random.within(0..2) as usize],
@@ -341,20 +341,20 @@ impl Nemesis {
     }
 
     /// Starts the nodes that are down, and kills them again during or shortly after startup.
-    async fn kill_starting(&mut self) -> Result<()> {
+    async fn kill_during_startup(&mut self) -> Result<()> {
         let down = self.nodes.down();
         self.nodes.start_again(&down)?;
         sleep(Duration::from_millis(self.random.within(0..300))).await;
         self.kill(&down, None)
     }
 
-    fn cut(&mut self, fault: Fault, victim: usize, majority: &[usize]) -> Result<()> {
+    fn partition(&mut self, fault: Fault, victim: usize, majority: &[usize]) -> Result<()> {
         let peer = (victim + 1) % self.nodes.len();
         let is_cut = |from: usize, to: usize| match fault {
             Fault::IsolateLeader | Fault::IsolateOne => from == victim || to == victim,
             Fault::Halves => majority.contains(&from) != majority.contains(&to),
-            Fault::LeaderDeaf => to == victim,
-            Fault::LeaderMute => from == victim,
+            Fault::DropToLeader => to == victim,
+            Fault::DropFromLeader => from == victim,
             _ => (from, to) == (victim, peer),
         };
         let links = pairs(self.nodes.len()).filter(|(from, to)| is_cut(*from, *to));
@@ -367,7 +367,7 @@ impl Nemesis {
 
     /// Waits until a new publish has been acknowledged through each node.
     pub async fn await_recovery(&self) -> Result<()> {
-        let deadline = Instant::now() + RECOVERY;
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         for node in 0..self.nodes.len() {
             while let Err(error) = self.probe(node).await {
                 if Instant::now() > deadline {
@@ -381,30 +381,31 @@ impl Nemesis {
 
     /// Runs `work`, and retries it once if it failed because `node` quarantined its data and restarted. Flipped bits may go
     /// undetected until they are read.
-    pub async fn despite_damage<T>(
+    pub async fn retry_after_quarantine<T>(
         &self,
         node: usize,
         mut work: impl AsyncFnMut() -> Result<T>,
     ) -> Result<T> {
-        let before = self.nodes.times_set_aside(node);
+        let before = self.nodes.quarantine_count(node);
         let outcome = work().await;
-        if outcome.is_ok() || node != self.frail {
+        if outcome.is_ok() || node != self.damage_target {
             return outcome;
         }
         self.await_recovery().await?;
-        if self.nodes.times_set_aside(node) == before {
+        if self.nodes.quarantine_count(node) == before {
             return outcome;
         }
         println!("            n{node}: damage is found at the end");
-        self.await_whole().await?;
+        self.await_full_replication().await?;
         work().await
     }
 
     /// Waits until every group has all its replicas, and each replica has everything committed before this call.
-    pub async fn await_whole(&self) -> Result<()> {
-        let deadline = Instant::now() + RECOVERY;
+    pub async fn await_full_replication(&self) -> Result<()> {
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let committed = self.retry(deadline, || self.nodes.committed()).await?;
-        self.retry(deadline, || self.nodes.check_whole(&committed)).await
+        self.retry(deadline, || self.nodes.check_full_replication(&committed))
+            .await
     }
 
     /// Retries `work` until `deadline`, then returns the last error.
@@ -422,8 +423,8 @@ impl Nemesis {
             let mut api = login(self.nodes.address(node)).await?;
             api.put(&format!("{PROBE}.{node}"), &[], "").await
         };
-        let answer = within(ANSWER, stored).await?;
-        ensure!(answer["error"].is_null(), "{answer}");
+        let response = within(RESPONSE_TIMEOUT, stored).await?;
+        ensure!(response["error"].is_null(), "{response}");
         Ok(())
     }
 }

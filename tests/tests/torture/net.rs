@@ -13,10 +13,10 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 /// An unused MAC address; frames sent to it are dropped.
-const NOBODY: &str = "02:00:00:00:00:ff";
+const BLACKHOLE_MAC: &str = "02:00:00:00:00:ff";
 
 /// Directory of the named network namespaces.
-const SPACES: &str = "/run/netns";
+const NETNS_DIR: &str = "/run/netns";
 
 /// Number of networks that this process has created.
 static NETWORKS: AtomicU8 = AtomicU8::new(0);
@@ -33,16 +33,16 @@ pub struct Network {
 
 impl Network {
     /// Creates the namespaces. If this machine does not allow it, prints the reason and returns `None`.
-    pub fn make(count: usize) -> Option<Network> {
+    pub fn create(count: usize) -> Option<Network> {
         if !rustix::process::geteuid().is_root() {
             println!("without root there are no partitions");
             return None;
         }
-        let own = NETWORKS.fetch_add(1, Ordering::Relaxed);
+        let index = NETWORKS.fetch_add(1, Ordering::Relaxed);
         let pid = std::process::id();
         let mut network = Network {
-            prefix: format!("ms{pid}{}", char::from(b'a' + own % 26)),
-            subnet: (pid as u8).wrapping_mul(7).wrapping_add(own),
+            prefix: format!("ms{pid}{}", char::from(b'a' + index % 26)),
+            subnet: (pid as u8).wrapping_mul(7).wrapping_add(index),
             count: 0,
             cut: BTreeSet::new(),
             limited: Vec::new(),
@@ -63,17 +63,20 @@ impl Network {
         ip(&format!("addr add {}/24 dev {bridge}", self.host()))?;
         ip(&format!("link set {bridge} up"))?;
         for node in 0..count {
-            let (space, link) = (self.namespace(node), format!("{bridge}{node}"));
-            ip(&format!("netns add {space}"))?;
+            let (netns, link) = (self.namespace(node), format!("{bridge}{node}"));
+            ip(&format!("netns add {netns}"))?;
             self.count = node + 1;
-            ip(&format!("link add {link} type veth peer name eth0 netns {space}"))?;
+            ip(&format!("link add {link} type veth peer name eth0 netns {netns}"))?;
             ip(&format!("link set {link} master {bridge} up"))?;
-            ip(&format!("-n {space} link set lo up"))?;
-            ip(&format!("-n {space} addr add {}/24 dev eth0", self.address(node)))?;
-            ip(&format!("-n {space} link set eth0 address {} up", hardware(node)))?;
+            ip(&format!("-n {netns} link set lo up"))?;
+            ip(&format!("-n {netns} addr add {}/24 dev eth0", self.address(node)))?;
+            ip(&format!(
+                "-n {netns} link set eth0 address {} up",
+                mac_address(node)
+            ))?;
         }
         for (from, to) in pairs(count) {
-            self.point(from, to, &hardware(to))?;
+            self.set_neighbour(from, to, &mac_address(to))?;
         }
         Ok(())
     }
@@ -93,19 +96,19 @@ impl Network {
 
     /// Opens a socket in a node's namespace, so that its packets follow the same path as the node's.
     pub fn socket(&self, node: usize) -> Result<UdpSocket> {
-        let space = File::open(Path::new(SPACES).join(self.namespace(node)))?;
+        let netns = File::open(Path::new(NETNS_DIR).join(self.namespace(node)))?;
         let address = self.address(node);
         // Use a separate thread, because it stays in the namespace.
-        let making = thread::spawn(move || -> Result<UdpSocket> {
-            move_into_link_name_space(space.as_fd(), Some(LinkNameSpaceType::Network))?;
+        let binder = thread::spawn(move || -> Result<UdpSocket> {
+            move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
             Ok(UdpSocket::bind((address, 0))?)
         });
-        making.join().map_err(|_| anyhow!("no socket at {address}"))?
+        binder.join().map_err(|_| anyhow!("no socket at {address}"))?
     }
 
     /// Drops all packets from `from` to `to`.
     pub fn cut(&mut self, from: usize, to: usize) -> Result<()> {
-        self.point(from, to, NOBODY)?;
+        self.set_neighbour(from, to, BLACKHOLE_MAC)?;
         self.cut.insert((from, to));
         Ok(())
     }
@@ -144,15 +147,15 @@ impl Network {
             self.tc(node, "del dev eth0 root")?;
         }
         for (from, to) in std::mem::take(&mut self.cut) {
-            self.point(from, to, &hardware(to))?;
+            self.set_neighbour(from, to, &mac_address(to))?;
         }
         Ok(())
     }
 
     /// Sets the MAC address of `to` in the neighbour table of `from`.
-    fn point(&self, from: usize, to: usize, hardware: &str) -> Result<()> {
+    fn set_neighbour(&self, from: usize, to: usize, mac: &str) -> Result<()> {
         ip(&format!(
-            "-n {} neigh replace {} lladdr {hardware} dev eth0 nud permanent",
+            "-n {} neigh replace {} lladdr {mac} dev eth0 nud permanent",
             self.namespace(from),
             self.address(to)
         ))
@@ -176,7 +179,7 @@ pub fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
         .filter(|(from, to)| from != to)
 }
 
-fn hardware(node: usize) -> String {
+fn mac_address(node: usize) -> String {
     format!("02:00:00:00:00:{:02x}", node + 1)
 }
 
@@ -199,10 +202,10 @@ fn iproute(program: &str, arguments: &str) -> Result<String> {
 
 /// Removes the namespaces and bridges left behind by killed test processes.
 fn remove_stale() {
-    let Ok(spaces) = std::fs::read_dir(SPACES) else {
+    let Ok(namespaces) = std::fs::read_dir(NETNS_DIR) else {
         return;
     };
-    let names = spaces.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let names = namespaces.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     for name in names {
         if let Ok((pid, bridge)) = owner(&name)
             && !Path::new("/proc").join(pid).exists()

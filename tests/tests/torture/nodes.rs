@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::free_ports;
-use mainstem_tests::faultfs::{self, Loss, Lost, Power};
+use mainstem_tests::faultfs::{self, Loss, LossStats, Power};
 use mainstem_tests::mount::Mount;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
@@ -58,7 +58,7 @@ pub struct Nodes {
     nodes: Vec<Node>,
     pub network: Option<Network>,
     /// Whether the disks report fsyncs as successful without syncing.
-    pub disks_lie: bool,
+    pub fake_fsync: bool,
 }
 
 struct Node {
@@ -77,30 +77,30 @@ impl Nodes {
 
     /// Starts the nodes. `settings` returns extra configuration, given the address at which the nodes reach the test process.
     pub fn start_with(options: Options, settings: impl FnOnce(Ipv4Addr) -> Result<String>) -> Result<Nodes> {
-        let network = Network::make(options.count);
+        let network = Network::create(options.count);
         let settings = settings(network.as_ref().map_or(Ipv4Addr::LOCALHOST, Network::host))? + USERS;
         let address = |node: usize, (name, port)| match &network {
             Some(network) => Ok((name, (network.address(node), port).into())),
             None => Ok((name, (Ipv4Addr::LOCALHOST, free_ports(1)?[0]).into())),
         };
-        let of_node = |node| PORTS.into_iter().map(|port| address(node, port)).collect();
+        let node_ports = |node| PORTS.into_iter().map(|port| address(node, port)).collect();
         let addresses: Vec<BTreeMap<_, SocketAddr>> =
-            (0..options.count).map(of_node).collect::<Result<_>>()?;
+            (0..options.count).map(node_ports).collect::<Result<_>>()?;
         let peers: Vec<String> = addresses
             .iter()
             .map(|ports| ports["cluster"].to_string())
             .collect();
         let (mut nodes, mut disks) = (Vec::new(), Vec::new());
         for (number, ports) in addresses.into_iter().enumerate() {
-            let space = network.as_ref().map(|network| network.namespace(number));
-            let (launch, power) = launch(space.as_deref(), options)?;
+            let netns = network.as_ref().map(|network| network.namespace(number));
+            let (launch, power) = launch(netns.as_deref(), options)?;
             if !options.with_power {
-                disks.push(Mount::new(launch.folder(), DISK_MIB)?);
+                disks.push(Mount::new(launch.dir(), DISK_MIB)?);
             }
-            let store = launch.folder().join("store");
-            let config = launch.folder().join("mainstem.yaml");
+            let store = launch.dir().join("store");
+            let config = launch.dir().join("mainstem.yaml");
             std::fs::write(&config, &settings)?;
-            std::fs::write(launch.folder().join(SKEW_FILE), 0_i64.to_ne_bytes())?;
+            std::fs::write(launch.dir().join(SKEW_FILE), 0_i64.to_ne_bytes())?;
             let mut launch = launch.arg("--data-dir").arg(store).arg("--config").arg(config);
             for (front, address) in ports.iter().filter(|(name, _)| **name != "cluster") {
                 let (host, port) = (address.ip().to_string(), address.port().to_string());
@@ -124,7 +124,7 @@ impl Nodes {
             disks,
             nodes,
             network,
-            disks_lie: false,
+            fake_fsync: false,
         })
     }
 
@@ -156,10 +156,10 @@ impl Nodes {
     }
 
     /// Makes all disks report fsyncs as successful without syncing.
-    pub fn let_disks_lie(&mut self) -> Result<()> {
-        self.disks_lie = true;
+    pub fn enable_fake_fsync(&mut self) -> Result<()> {
+        self.fake_fsync = true;
         let mut powers = self.nodes.iter().filter_map(|node| node.power.as_ref());
-        powers.try_for_each(Power::lie)
+        powers.try_for_each(Power::fake_syncs)
     }
 
     pub fn signal(&self, number: usize, signal: Signal) -> Result<()> {
@@ -171,14 +171,14 @@ impl Nodes {
         self.signal(number, Signal::TERM)?;
         let node = &mut self.nodes[number];
         node.server.await_exit()?;
-        node.power.iter().try_for_each(Power::forget)?;
+        node.power.iter().try_for_each(Power::reset_journal)?;
         self.start_again(&[number])?;
         self.await_ready(&[number])
     }
 
     pub fn skew_clock(&self, number: usize, seconds: i64) -> Result<()> {
         // The node has mapped the file, so it must not be truncated.
-        let path = self.nodes[number].server.folder().join(SKEW_FILE);
+        let path = self.nodes[number].server.dir().join(SKEW_FILE);
         Ok(File::options()
             .write(true)
             .open(path)?
@@ -186,11 +186,11 @@ impl Nodes {
     }
 
     /// Kills the nodes simultaneously. With `loss`, also simulates a power failure that discards unsynced writes.
-    pub fn kill(&mut self, numbers: &[usize], loss: Option<Loss>, random: &mut Random) -> Result<Lost> {
+    pub fn kill(&mut self, numbers: &[usize], loss: Option<Loss>, random: &mut Random) -> Result<LossStats> {
         for number in numbers {
             self.signal(*number, Signal::KILL)?;
         }
-        let mut all = Lost::default();
+        let mut all = LossStats::default();
         for number in numbers {
             let node = &mut self.nodes[*number];
             node.server.await_exit()?;
@@ -202,15 +202,15 @@ impl Nodes {
                     all.bytes += lost.bytes;
                     all.names += lost.names;
                 }
-                None => power.forget()?,
+                None => power.reset_journal()?,
             }
         }
         Ok(all)
     }
 
     /// Damages a file of a stopped node, and returns a description of the damage.
-    pub fn hurt(&self, number: usize, damage: Damage, random: &mut Random) -> Result<String> {
-        damage.strike(&self.nodes[number].server.folder().join("store"), random)
+    pub fn corrupt(&self, number: usize, damage: Damage, random: &mut Random) -> Result<String> {
+        damage.apply(&self.nodes[number].server.dir().join("store"), random)
     }
 
     /// Returns each replicated group's commit index, by group number. Fails if a group has no leader.
@@ -221,13 +221,13 @@ impl Nodes {
                 .as_str()
                 .with_context(|| format!("no leader: {group}"))?;
             let committed = group["committed"].as_u64().context("committed")?;
-            Ok((number(group), committed))
+            Ok((group_number(group), committed))
         });
         committed.collect()
     }
 
     /// Checks that every group has all its replicas, and that each has reached the group's index in `committed`.
-    pub fn check_whole(&self, committed: &BTreeMap<String, u64>) -> Result<()> {
+    pub fn check_full_replication(&self, committed: &BTreeMap<String, u64>) -> Result<()> {
         for group in &self.replicated_groups()? {
             let name = group["name"].as_str().unwrap_or_default();
             let count = match name.as_bytes() {
@@ -235,15 +235,15 @@ impl Nodes {
                 _ => self.len(),
             };
             // The group may have been created after `committed` was read.
-            let earlier = committed.get(&number(group)).copied().unwrap_or(0);
+            let earlier = committed.get(&group_number(group)).copied().unwrap_or(0);
             let now = group["committed"].as_u64().context("committed")?;
             let has_all = |replica: &Value| {
                 let lag = replica["lag"].as_u64();
                 lag.is_some_and(|lag| now >= earlier + lag)
             };
             let replicas = group["replicas"].as_array().context("replicas")?;
-            let is_whole = replicas.len() == count && replicas.iter().all(has_all);
-            ensure!(is_whole, "{earlier} was committed: {group}");
+            let is_replicated = replicas.len() == count && replicas.iter().all(has_all);
+            ensure!(is_replicated, "{earlier} was committed: {group}");
         }
         Ok(())
     }
@@ -333,32 +333,32 @@ impl Nodes {
     }
 
     /// Returns how often the node's current process has quarantined a damaged data directory.
-    pub fn times_set_aside(&self, number: usize) -> usize {
+    pub fn quarantine_count(&self, number: usize) -> usize {
         let log = self.nodes[number].server.log();
         log.matches("damaged data directory quarantined").count()
     }
 
     /// Writes all nodes' logs to `dir`.
-    pub fn keep_logs(&self, folder: &Path) -> Result<()> {
-        std::fs::create_dir_all(folder)?;
+    pub fn save_logs(&self, dir: &Path) -> Result<()> {
+        std::fs::create_dir_all(dir)?;
         for (number, node) in self.nodes.iter().enumerate() {
             let log = format!("{}{}", node.earlier_log, node.server.log());
-            std::fs::write(folder.join(format!("n{number}.log")), log)?;
+            std::fs::write(dir.join(format!("n{number}.log")), log)?;
         }
         Ok(())
     }
 }
 
 /// Builds the command that runs a node in its network namespace, with the fault injection libraries preloaded.
-fn launch(space: Option<&str>, options: Options) -> Result<(Launch, Option<Power>)> {
+fn launch(netns: Option<&str>, options: Options) -> Result<(Launch, Option<Power>)> {
     let mut launch = Launch::program(Path::new("/usr/bin/env"), "Server is ready")?;
-    if let Some(space) = space {
-        launch = launch.args(["ip", "netns", "exec", space, "env"]);
+    if let Some(netns) = netns {
+        launch = launch.args(["ip", "netns", "exec", netns, "env"]);
     }
     let mut power = None;
     let mut preload = format!("LD_PRELOAD={}", faultfs::library("clock")?.display());
     if options.with_power {
-        let failing = Power::new(&launch.folder().join("store"), launch.folder())?;
+        let failing = Power::new(&launch.dir().join("store"), launch.dir())?;
         // Set these variables after `ip`, so that its writes are not tracked.
         for (name, value) in failing.environment()? {
             match name {
@@ -374,7 +374,7 @@ fn launch(space: Option<&str>, options: Options) -> Result<(Launch, Option<Power
 }
 
 /// Returns a group's number: the part of its name after the replica count.
-fn number(group: &Value) -> String {
+fn group_number(group: &Value) -> String {
     let name = group["name"].as_str().unwrap_or_default();
     name.rsplit('-').next().unwrap_or(name).to_owned()
 }

@@ -15,39 +15,39 @@ use mainstem_tests::random::Random;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 
-use crate::world::{Findings, World, Wrong, within};
+use crate::world::{Findings, RunState, Violation, within};
 
-const DYING: &str = "dying";
-const DEAD: &str = "dead";
+const EXPIRING_QUEUE: &str = "dying";
+const DEAD_LETTER_QUEUE: &str = "dead";
 const QUEUES: u64 = 3;
-const STEADY: usize = 2;
+const LONG_LIVED_READER_QUEUE: usize = 2;
 /// Maximum number of unconfirmed messages per publisher.
 const WINDOW: u64 = 20;
 const PREFETCH: u16 = 50;
 /// Timeout for a response. The broker may wait several seconds for a new leader.
-pub const PATIENCE: Duration = Duration::from_secs(15);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Idle time after which a reader acknowledges the messages that it holds.
-const SILENCE: Duration = Duration::from_millis(500);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for draining a queue.
-pub const DRAIN: Duration = Duration::from_secs(60);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// History of one queue, as observed by its clients.
 #[derive(Debug, Default)]
-pub struct Known {
+pub struct QueueHistory {
     pub last: u64,
     pub confirmed: BTreeSet<u64>,
     pub seen: HashSet<u64>,
     /// Messages acknowledged in a transaction whose commit was confirmed.
-    pub done: HashSet<u64>,
+    pub acked: HashSet<u64>,
     /// First deliveries, in order of arrival, for each connection.
-    pub first: Vec<Vec<u64>>,
+    pub first_deliveries: Vec<Vec<u64>>,
 }
 
 #[derive(Clone)]
 pub struct Queues {
     nodes: Arc<[SocketAddr]>,
-    world: Arc<World>,
-    known: Arc<Vec<Mutex<Known>>>,
+    world: Arc<RunState>,
+    histories: Arc<Vec<Mutex<QueueHistory>>>,
 }
 
 async fn connect(address: SocketAddr) -> Result<Client> {
@@ -59,57 +59,57 @@ fn name(queue: usize) -> String {
 }
 
 impl Queues {
-    pub async fn begin(nodes: Arc<[SocketAddr]>, world: &Arc<World>) -> Result<Queues> {
+    pub async fn begin(nodes: Arc<[SocketAddr]>, world: &Arc<RunState>) -> Result<Queues> {
         let queues = Queues {
             nodes,
             world: Arc::clone(world),
-            known: Arc::new((0..QUEUES).map(|_| Mutex::default()).collect()),
+            histories: Arc::new((0..QUEUES).map(|_| Mutex::default()).collect()),
         };
         let mut client = connect(queues.nodes[0]).await?;
-        for queue in 0..queues.known.len() {
+        for queue in 0..queues.histories.len() {
             client.declare(&name(queue)).await?;
         }
-        client.declare(DEAD).await?;
+        client.declare(DEAD_LETTER_QUEUE).await?;
         let arguments = [
             ("x-message-ttl", "1"),
             ("x-dead-letter-exchange", ""),
-            ("x-dead-letter-routing-key", DEAD),
+            ("x-dead-letter-routing-key", DEAD_LETTER_QUEUE),
         ];
-        client.declare_with(DYING, &arguments).await?;
-        client.bind(DYING, &name(0)).await?;
+        client.declare_with(EXPIRING_QUEUE, &arguments).await?;
+        client.bind(EXPIRING_QUEUE, &name(0)).await?;
         client.bind(&name(0), &name(0)).await?;
         Ok(queues)
     }
 
     /// Returns each client's name and future. A future runs until the run ends, and yields the client's number of responses.
     pub fn clients(&self, random: &mut Random) -> Vec<(String, impl Future<Output = u64> + Send + use<>)> {
-        let all = (0..self.known.len()).flat_map(|queue| [(queue, true), (queue, false)]);
+        let all = (0..self.histories.len()).flat_map(|queue| [(queue, true), (queue, false)]);
         all.map(|(queue, publishes)| {
-            let who = if publishes { "publisher" } else { "reader" };
+            let role = if publishes { "publisher" } else { "reader" };
             let working = self.clone().run(queue, publishes, random.split());
-            (format!("the AMQP {who} of queue {queue}"), working)
+            (format!("the AMQP {role} of queue {queue}"), working)
         })
         .collect()
     }
 
-    fn known(&self, queue: usize) -> MutexGuard<'_, Known> {
-        self.known[queue].lock()
+    fn history(&self, queue: usize) -> MutexGuard<'_, QueueHistory> {
+        self.histories[queue].lock()
     }
 
     async fn run(self, queue: usize, publishes: bool, mut random: Random) -> u64 {
-        let mut answers = 0;
+        let mut responses = 0;
         while !self.world.is_over() {
             let address = self.nodes[random.within(0..self.nodes.len() as u64) as usize];
             // Ignore the cause of the error: the next connection continues from the same state.
             let ended = match publishes {
-                true => self.publish(queue, address, &mut random, &mut answers).await,
-                false => self.read(queue, address, &mut random, &mut answers).await,
+                true => self.publish(queue, address, &mut random, &mut responses).await,
+                false => self.read(queue, address, &mut random, &mut responses).await,
             };
             if ended.is_err() {
                 self.world.pause().await;
             }
         }
-        answers
+        responses
     }
 
     /// Publishes over one connection. Unconfirmed messages are not resent, so they may or may not be stored.
@@ -118,39 +118,39 @@ impl Queues {
         queue: usize,
         address: SocketAddr,
         random: &mut Random,
-        answers: &mut u64,
+        responses: &mut u64,
     ) -> Result<()> {
-        let mut client = within(PATIENCE, connect(address)).await?;
-        within(PATIENCE, client.confirm()).await?;
-        let (first, count) = (self.known(queue).last + 1, random.within(20..400));
+        let mut client = within(RESPONSE_TIMEOUT, connect(address)).await?;
+        within(RESPONSE_TIMEOUT, client.confirm()).await?;
+        let (first, count) = (self.history(queue).last + 1, random.within(20..400));
         // Delivery tags that await a confirm.
-        let mut open: BTreeSet<u64> = BTreeSet::new();
+        let mut unconfirmed: BTreeSet<u64> = BTreeSet::new();
         let mut sent = 0;
-        while sent < count && !self.world.is_over() || !open.is_empty() {
-            while sent < count && (open.len() as u64) < WINDOW && !self.world.is_over() {
+        while sent < count && !self.world.is_over() || !unconfirmed.is_empty() {
+            while sent < count && (unconfirmed.len() as u64) < WINDOW && !self.world.is_over() {
                 let number = first + sent;
-                self.known(queue).last = number;
+                self.history(queue).last = number;
                 let exchange = if queue == 0 { "amq.direct" } else { "" };
                 client
-                    .publish_by(exchange, &name(queue), &number.to_string())
+                    .publish_to_exchange(exchange, &name(queue), &number.to_string())
                     .await?;
                 sent += 1;
-                open.insert(sent);
+                unconfirmed.insert(sent);
             }
-            match within(PATIENCE, client.next()).await? {
+            match within(RESPONSE_TIMEOUT, client.next()).await? {
                 Event::Confirm {
                     tag,
                     multiple,
                     is_stored,
                 } => {
                     let lowest = if multiple { 0 } else { tag };
-                    let answered: Vec<u64> = open.range(lowest..=tag).copied().collect();
-                    for tag in answered {
-                        open.remove(&tag);
+                    let settled_tags: Vec<u64> = unconfirmed.range(lowest..=tag).copied().collect();
+                    for tag in settled_tags {
+                        unconfirmed.remove(&tag);
                         if is_stored {
-                            self.known(queue).confirmed.insert(first + tag - 1);
+                            self.history(queue).confirmed.insert(first + tag - 1);
                             self.world.acknowledged();
-                            *answers += 1;
+                            *responses += 1;
                         }
                     }
                 }
@@ -166,11 +166,11 @@ impl Queues {
         queue: usize,
         address: SocketAddr,
         random: &mut Random,
-        answers: &mut u64,
+        responses: &mut u64,
     ) -> Result<()> {
-        let mut reader = within(PATIENCE, self.reader(queue, address)).await?;
+        let mut reader = within(RESPONSE_TIMEOUT, self.reader(queue, address)).await?;
         // One reader keeps its connection as long as possible, so that it receives any late deliveries from a former leader.
-        let rounds = if queue == STEADY {
+        let rounds = if queue == LONG_LIVED_READER_QUEUE {
             u64::MAX
         } else {
             random.within(2..40)
@@ -179,7 +179,9 @@ impl Queues {
             if self.world.is_over() {
                 break;
             }
-            *answers += self.take(&mut reader, random.within(1..PREFETCH.into())).await?;
+            *responses += self
+                .receive_and_commit(&mut reader, random.within(1..PREFETCH.into()))
+                .await?;
         }
         Ok(())
     }
@@ -188,74 +190,74 @@ impl Queues {
         let mut client = connect(address).await?;
         client.begin().await?;
         client.consume(&name(queue), PREFETCH).await?;
-        self.known(queue).first.push(Vec::new());
+        self.history(queue).first_deliveries.push(Vec::new());
         Ok(Reader {
             queue,
             client,
-            taken: Vec::new(),
+            unacked: Vec::new(),
             last_tag: 0,
         })
     }
 
     /// Receives up to `max` messages and acknowledges them in one transaction. Returns their count.
-    async fn take(&self, reader: &mut Reader, most: u64) -> Result<u64> {
-        while (reader.taken.len() as u64) < most && !reader.client.is_silent(SILENCE).await? {
-            self.note(reader).await?;
+    async fn receive_and_commit(&self, reader: &mut Reader, max: u64) -> Result<u64> {
+        while (reader.unacked.len() as u64) < max && !reader.client.is_silent(IDLE_TIMEOUT).await? {
+            self.record_delivery(reader).await?;
         }
-        if reader.taken.is_empty() {
+        if reader.unacked.is_empty() {
             return Ok(0);
         }
         reader.client.ack(reader.last_tag, true).await?;
-        within(PATIENCE, reader.client.commit()).await?;
-        let done = std::mem::take(&mut reader.taken);
+        within(RESPONSE_TIMEOUT, reader.client.commit()).await?;
+        let acked = std::mem::take(&mut reader.unacked);
         // Deliveries that arrived before Commit-Ok may predate the commit, so record them first.
-        for _ in 0..reader.client.waiting() {
-            self.note(reader).await?;
+        for _ in 0..reader.client.buffered_events() {
+            self.record_delivery(reader).await?;
         }
-        self.known(reader.queue).done.extend(&done);
-        Ok(done.len() as u64)
+        self.history(reader.queue).acked.extend(&acked);
+        Ok(acked.len() as u64)
     }
 
-    async fn note(&self, reader: &mut Reader) -> Result<()> {
+    async fn record_delivery(&self, reader: &mut Reader) -> Result<()> {
         let delivery = reader.client.delivery().await?;
-        let said = (&*delivery.body, delivery.redelivered);
-        let number = self
-            .known(reader.queue)
-            .note(reader.queue, said, &self.world.findings)?;
-        reader.taken.push(number);
+        let received = (&*delivery.body, delivery.redelivered);
+        let number =
+            self.history(reader.queue)
+                .record_delivery(reader.queue, received, &self.world.findings)?;
+        reader.unacked.push(number);
         reader.last_tag = delivery.tag;
         Ok(())
     }
 
     /// Drains the queues, and compares the received messages with the confirmed ones.
     pub async fn check(&self) {
-        for queue in 0..self.known.len() {
-            let deadline = Instant::now() + DRAIN;
-            while let Err(error) = within(DRAIN, self.drain(queue)).await {
+        for queue in 0..self.histories.len() {
+            let deadline = Instant::now() + DRAIN_TIMEOUT;
+            while let Err(error) = within(DRAIN_TIMEOUT, self.drain(queue)).await {
                 if Instant::now() > deadline {
-                    let what = format!("queue {queue} does not come to an end: {error:#}");
-                    return self.world.findings.add(Wrong::Stuck, what);
+                    let description = format!("queue {queue} does not come to an end: {error:#}");
+                    return self.world.findings.add(Violation::Stuck, description);
                 }
                 self.world.pause().await;
             }
-            self.known(queue).check(queue, &self.world.findings);
+            self.history(queue).check(queue, &self.world.findings);
         }
-        let mut missing = self.known(0).confirmed.clone();
-        if let Err(error) = self.find_dead(&mut missing).await {
-            let what = format!(
+        let mut missing = self.history(0).confirmed.clone();
+        if let Err(error) = self.find_dead_letters(&mut missing).await {
+            let description = format!(
                 "{} dead letters never came, from {:?} on: {error:#}",
                 missing.len(),
                 missing.first()
             );
-            self.world.findings.add(Wrong::Lost, what);
+            self.world.findings.add(Violation::Lost, description);
         }
     }
 
-    async fn find_dead(&self, missing: &mut BTreeSet<u64>) -> Result<()> {
+    async fn find_dead_letters(&self, missing: &mut BTreeSet<u64>) -> Result<()> {
         let mut client = connect(self.nodes[0]).await?;
-        client.consume(DEAD, 1000).await?;
+        client.consume(DEAD_LETTER_QUEUE, 1000).await?;
         while !missing.is_empty() {
-            let letter = within(PATIENCE, client.delivery()).await?;
+            let letter = within(RESPONSE_TIMEOUT, client.delivery()).await?;
             missing.remove(&letter.body.parse()?);
             client.ack(letter.tag, false).await?;
         }
@@ -265,8 +267,11 @@ impl Queues {
     async fn drain(&self, queue: usize) -> Result<()> {
         let mut reader = self.reader(queue, self.nodes[0]).await?;
         loop {
-            let taken = self.take(&mut reader, PREFETCH.into()).await?;
-            if taken == 0 && reader.client.declare(&name(queue)).await? == 0 && reader.client.waiting() == 0 {
+            let taken = self.receive_and_commit(&mut reader, PREFETCH.into()).await?;
+            if taken == 0
+                && reader.client.declare(&name(queue)).await? == 0
+                && reader.client.buffered_events() == 0
+            {
                 return Ok(());
             }
         }
@@ -274,8 +279,8 @@ impl Queues {
 
     /// Returns the number of confirmed messages.
     pub fn count(&self) -> u64 {
-        let all = 0..self.known.len();
-        all.map(|queue| self.known(queue).confirmed.len() as u64).sum()
+        let all = 0..self.histories.len();
+        all.map(|queue| self.history(queue).confirmed.len() as u64).sum()
     }
 }
 
@@ -283,43 +288,51 @@ struct Reader {
     queue: usize,
     client: Client,
     /// Messages received but not yet acknowledged.
-    taken: Vec<u64>,
+    unacked: Vec<u64>,
     last_tag: u64,
 }
 
-impl Known {
+impl QueueHistory {
     /// Records a delivery, and returns its message number.
-    pub fn note(&mut self, queue: usize, (body, is_again): (&str, bool), findings: &Findings) -> Result<u64> {
+    pub fn record_delivery(
+        &mut self,
+        queue: usize,
+        (body, redelivered): (&str, bool),
+        findings: &Findings,
+    ) -> Result<u64> {
         // A non-numeric body becomes 0, which is reported as never sent.
         let number = body.parse().unwrap_or(0);
-        findings.check((1..=self.last).contains(&number), Wrong::Invented, || {
+        findings.check((1..=self.last).contains(&number), Violation::Invented, || {
             format!("queue {queue}: {body:?}")
         });
-        findings.check(!self.done.contains(&number), Wrong::Twice, || {
+        findings.check(!self.acked.contains(&number), Violation::Twice, || {
             format!("queue {queue}: {number} came again after its commit was answered")
         });
         let is_new = self.seen.insert(number);
-        if is_new && !is_again {
-            self.first.last_mut().context("a connection")?.push(number);
+        if is_new && !redelivered {
+            self.first_deliveries
+                .last_mut()
+                .context("a connection")?
+                .push(number);
         }
         Ok(number)
     }
 
     pub fn check(&self, queue: usize, findings: &Findings) {
         let missing = self.confirmed.iter().find(|number| !self.seen.contains(number));
-        findings.check(missing.is_none(), Wrong::Lost, || {
+        findings.check(missing.is_none(), Violation::Lost, || {
             format!("queue {queue}: {missing:?} was confirmed and never came")
         });
-        for numbers in &self.first {
+        for numbers in &self.first_deliveries {
             // Check the order of confirmed messages only: unconfirmed ones may have been stored late.
             let confirmed: Vec<u64> = numbers
                 .iter()
                 .filter(|number| self.confirmed.contains(number))
                 .copied()
                 .collect();
-            let wrong = confirmed.windows(2).find(|pair| pair[0] > pair[1]);
-            findings.check(wrong.is_none(), Wrong::Disorder, || {
-                format!("queue {queue}: {wrong:?} came in this order")
+            let reordered = confirmed.windows(2).find(|pair| pair[0] > pair[1]);
+            findings.check(reordered.is_none(), Violation::Disorder, || {
+                format!("queue {queue}: {reordered:?} came in this order")
             });
         }
     }
@@ -330,23 +343,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_must_not_be_is_found() {
-        let known = |seen: &[u64], first: &[u64]| Known {
+    fn loss_and_reordering_are_found() {
+        let history = |seen: &[u64], first: &[u64]| QueueHistory {
             last: 4,
             confirmed: [1, 2, 4].into(),
             seen: seen.iter().copied().collect(),
-            first: vec![first.to_vec()],
-            ..Known::default()
+            first_deliveries: vec![first.to_vec()],
+            ..QueueHistory::default()
         };
-        for (known, expected) in [
-            (known(&[1, 2, 4], &[1, 2, 4]), vec![]),
+        for (history, expected) in [
+            (history(&[1, 2, 4], &[1, 2, 4]), vec![]),
             // Message 3 was not confirmed, so its position does not matter.
-            (known(&[1, 2, 3, 4], &[1, 3, 2, 4]), vec![]),
-            (known(&[1, 4], &[1, 4]), vec![Wrong::Lost]),
-            (known(&[1, 2, 4], &[2, 1, 4]), vec![Wrong::Disorder]),
+            (history(&[1, 2, 3, 4], &[1, 3, 2, 4]), vec![]),
+            (history(&[1, 4], &[1, 4]), vec![Violation::Lost]),
+            (history(&[1, 2, 4], &[2, 1, 4]), vec![Violation::Disorder]),
         ] {
             let findings = Findings::default();
-            known.check(0, &findings);
+            history.check(0, &findings);
             assert_eq!(findings.kinds(), expected);
         }
     }

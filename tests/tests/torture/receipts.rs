@@ -13,17 +13,17 @@ use mainstem_tests::stomp::Client;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
-use crate::queues::{DRAIN, Known, PATIENCE};
-use crate::world::{World, Wrong};
+use crate::queues::{DRAIN_TIMEOUT, QueueHistory, RESPONSE_TIMEOUT};
+use crate::world::{RunState, Violation};
 
 const QUEUE: &str = "/queue/receipts";
 /// The queue's number in findings.
-const NUMBER: usize = 61613;
-const WITHIN: (&str, &str) = ("transaction", "t");
+const QUEUE_NUMBER: usize = 61613;
+const TRANSACTION: (&str, &str) = ("transaction", "t");
 /// Messages per transaction.
-const MESSAGES: u64 = 3;
-const ROUNDS: u64 = 30;
-const PAUSE: Duration = Duration::from_millis(30);
+const MESSAGES_PER_TRANSACTION: u64 = 3;
+const TRANSACTIONS_PER_CONNECTION: u64 = 30;
+const INTERVAL: Duration = Duration::from_millis(30);
 
 pub struct Receipts {
     shared: Arc<Shared>,
@@ -32,24 +32,24 @@ pub struct Receipts {
 
 struct Shared {
     nodes: Vec<SocketAddr>,
-    world: Arc<World>,
-    known: Mutex<Known>,
+    world: Arc<RunState>,
+    receipt_history: Mutex<QueueHistory>,
     runtime: Handle,
 }
 
 impl Receipts {
-    pub fn begin(nodes: Vec<SocketAddr>, world: &Arc<World>) -> Result<Self> {
+    pub fn begin(nodes: Vec<SocketAddr>, world: &Arc<RunState>) -> Result<Self> {
         let shared = Arc::new(Shared {
             nodes,
             world: Arc::clone(world),
-            known: Mutex::default(),
+            receipt_history: Mutex::default(),
             runtime: Handle::current(),
         });
         Client::connect(shared.nodes[0])?.subscribe("q", QUEUE, "client", &[])?;
         let (sender, reader) = (Arc::clone(&shared), Arc::clone(&shared));
         let clients = [
-            std::thread::spawn(move || sender.roam(|| sender.world.is_over(), Shared::send)),
-            std::thread::spawn(move || reader.roam(|| reader.world.is_over(), Shared::read)),
+            std::thread::spawn(move || sender.cycle_nodes(|| sender.world.is_over(), Shared::send)),
+            std::thread::spawn(move || reader.cycle_nodes(|| reader.world.is_over(), Shared::read)),
         ];
         Ok(Self { shared, clients })
     }
@@ -61,41 +61,42 @@ impl Receipts {
                 .join()
                 .map_err(|_| anyhow!("a client of STOMP has failed"))?;
         }
-        let (shared, deadline) = (&self.shared, Instant::now() + DRAIN);
-        shared.roam(|| shared.has_all() || Instant::now() > deadline, Shared::read);
-        let (known, findings) = (shared.known(), &shared.world.findings);
-        known.check(NUMBER, findings);
-        findings.check(!known.done.is_empty(), Wrong::Stuck, || {
+        let (shared, deadline) = (&self.shared, Instant::now() + DRAIN_TIMEOUT);
+        shared.cycle_nodes(|| shared.has_all() || Instant::now() > deadline, Shared::read);
+        let (receipt_history, findings) = (shared.receipt_history(), &shared.world.findings);
+        receipt_history.check(QUEUE_NUMBER, findings);
+        findings.check(!receipt_history.acked.is_empty(), Violation::Stuck, || {
             "STOMP was never answered".to_owned()
         });
-        Ok(known.confirmed.len() as u64)
+        Ok(receipt_history.confirmed.len() as u64)
     }
 }
 
 impl Shared {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock()
+    fn receipt_history(&self) -> MutexGuard<'_, QueueHistory> {
+        self.receipt_history.lock()
     }
 
     fn has_all(&self) -> bool {
-        let known = self.known();
+        let receipt_history = self.receipt_history();
         self.world.is_over()
-            && known
+            && receipt_history
                 .confirmed
                 .iter()
                 .rev()
-                .all(|number| known.seen.contains(number))
+                .all(|number| receipt_history.seen.contains(number))
     }
 
     fn pause(&self) {
-        self.runtime.block_on(async { tokio::time::sleep(PAUSE).await });
+        self.runtime
+            .block_on(async { tokio::time::sleep(INTERVAL).await });
     }
 
-    fn roam(&self, is_done: impl Fn() -> bool + Sync, work: fn(&Self, &mut Client) -> Result<()>) {
+    fn cycle_nodes(&self, is_done: impl Fn() -> bool + Sync, work: fn(&Self, &mut Client) -> Result<()>) {
         for node in self.nodes.iter().cycle().take_while(|_| !is_done()) {
             // Ignore the cause of the error: the next connection continues from the same state.
-            let ended =
-                Client::connect_within(*node, PATIENCE).and_then(|mut client| work(self, &mut client));
+            let ended = Client::connect_within(*node, RESPONSE_TIMEOUT)
+                .and_then(|mut client| work(self, &mut client));
             if ended.is_err() && !self.world.is_over() {
                 self.pause();
             }
@@ -103,18 +104,20 @@ impl Shared {
     }
 
     fn send(&self, client: &mut Client) -> Result<()> {
-        let headers = [("destination", QUEUE), WITHIN];
-        for _ in (0..ROUNDS).take_while(|_| !self.world.is_over()) {
-            client.send("BEGIN", &[WITHIN], "")?;
+        let headers = [("destination", QUEUE), TRANSACTION];
+        for _ in (0..TRANSACTIONS_PER_CONNECTION).take_while(|_| !self.world.is_over()) {
+            client.send("BEGIN", &[TRANSACTION], "")?;
             client.send("SEND", &headers, "aborted")?;
-            client.send("ABORT", &[WITHIN], "")?;
-            let first = self.known().last + 1;
-            self.known().last += MESSAGES;
-            client.send("BEGIN", &[WITHIN], "")?;
-            (first..first + MESSAGES)
+            client.send("ABORT", &[TRANSACTION], "")?;
+            let first = self.receipt_history().last + 1;
+            self.receipt_history().last += MESSAGES_PER_TRANSACTION;
+            client.send("BEGIN", &[TRANSACTION], "")?;
+            (first..first + MESSAGES_PER_TRANSACTION)
                 .try_for_each(|number| client.send("SEND", &headers, &number.to_string()))?;
-            client.ask("COMMIT", &[WITHIN], "")?;
-            self.known().confirmed.extend(first..first + MESSAGES);
+            client.send_with_receipt("COMMIT", &[TRANSACTION], "")?;
+            self.receipt_history()
+                .confirmed
+                .extend(first..first + MESSAGES_PER_TRANSACTION);
             self.pause();
         }
         Ok(())
@@ -122,35 +125,37 @@ impl Shared {
 
     fn read(&self, client: &mut Client) -> Result<()> {
         client.subscribe("q", QUEUE, "client-individual", &[("prefetch-count", "20")])?;
-        self.known().first.push(Vec::new());
-        let mut taken = Vec::new();
-        for _ in (0..ROUNDS).take_while(|_| !self.has_all()) {
-            if taken.is_empty() {
-                taken.push(self.take(client)?);
+        self.receipt_history().first_deliveries.push(Vec::new());
+        let mut unacked = Vec::new();
+        for _ in (0..TRANSACTIONS_PER_CONNECTION).take_while(|_| !self.has_all()) {
+            if unacked.is_empty() {
+                unacked.push(self.receive(client)?);
             }
-            client.send("BEGIN", &[WITHIN], "")?;
-            let mut done = HashSet::new();
-            for (number, id) in taken.drain(..) {
-                client.send("ACK", &[("id", &id), WITHIN], "")?;
-                done.insert(number);
+            client.send("BEGIN", &[TRANSACTION], "")?;
+            let mut acked = HashSet::new();
+            for (number, id) in unacked.drain(..) {
+                client.send("ACK", &[("id", &id), TRANSACTION], "")?;
+                acked.insert(number);
             }
-            client.ask("COMMIT", &[WITHIN], "")?;
+            client.send_with_receipt("COMMIT", &[TRANSACTION], "")?;
             // Deliveries that arrived before the receipt may predate the commit, so record them first.
-            while client.waiting() > 0 {
-                taken.push(self.take(client)?);
+            while client.buffered_count() > 0 {
+                unacked.push(self.receive(client)?);
             }
-            self.known().done.extend(done);
+            self.receipt_history().acked.extend(acked);
         }
         Ok(())
     }
 
     /// Receives a message, and returns its number and ack ID.
-    fn take(&self, client: &mut Client) -> Result<(u64, String)> {
+    fn receive(&self, client: &mut Client) -> Result<(u64, String)> {
         let message = client.message()?;
-        let is_again = message.header("redelivered") == "true";
-        let number = self
-            .known()
-            .note(NUMBER, (&message.body, is_again), &self.world.findings)?;
+        let redelivered = message.header("redelivered") == "true";
+        let number = self.receipt_history().record_delivery(
+            QUEUE_NUMBER,
+            (&message.body, redelivered),
+            &self.world.findings,
+        )?;
         Ok((number, message.header("ack").to_owned()))
     }
 }

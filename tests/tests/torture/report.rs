@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::nemesis::{FAULTS, Fault, Tally};
+use crate::nemesis::{FAULTS, Fault, FaultStats};
 use crate::timeline::Timeline;
-use crate::world::{ALL_WRONGS, Findings};
+use crate::world::{ALL_VIOLATIONS, Findings};
 
 /// A run's injected faults, acknowledged operations and findings.
 pub struct Report {
     pub seed: u64,
     pub nodes: usize,
     pub time: Duration,
-    pub tallies: BTreeMap<Fault, Tally>,
+    pub fault_stats: BTreeMap<Fault, FaultStats>,
     pub lost_bytes: u64,
     pub lost_names: u64,
     pub published: u64,
     pub refused: u64,
     pub updates: u64,
-    pub of_sessions: u64,
-    pub of_queues: u64,
+    pub mqtt_messages: u64,
+    pub amqp_messages: u64,
     pub receipts: u64,
     pub transactions: u64,
     pub crossings: u64,
@@ -42,8 +42,8 @@ impl Report {
             "failed"
         };
         let mut text = format!("# Torture run: {verdict}\n![Timeline]({name}.svg)\n\n```text\n{self}```\n\n");
-        for (wrong, what) in self.findings.described() {
-            text.push_str(&format!("- {wrong:?}: {what}\n"));
+        for (violation, description) in self.findings.described() {
+            text.push_str(&format!("- {violation:?}: {description}\n"));
         }
         let file = directory.join(format!("{name}.md"));
         std::fs::create_dir_all(directory)?;
@@ -52,7 +52,7 @@ impl Report {
         Ok(file)
     }
 
-    pub fn must_be_clean(&self) -> Result<()> {
+    pub fn ensure_clean(&self) -> Result<()> {
         let first = self.findings.first();
         ensure!(
             first.is_none(),
@@ -78,11 +78,11 @@ impl fmt::Display for Report {
             "fault", "times", "longest gap, ms", "recovery, ms"
         )?;
         for (fault, name) in FAULTS {
-            if let Some(tally) = self.tallies.get(&fault) {
+            if let Some(stats) = self.fault_stats.get(&fault) {
                 writeln!(
                     f,
                     "{name:<34}{:>8}{:>18}{:>14}",
-                    tally.times, tally.gap_ms, tally.recovery_ms
+                    stats.times, stats.gap_ms, stats.recovery_ms
                 )?;
             }
         }
@@ -92,16 +92,16 @@ impl fmt::Display for Report {
             ("publishes acknowledged", self.published),
             ("publishes refused", self.refused),
             ("key updates acknowledged", self.updates),
-            ("MQTT messages acknowledged", self.of_sessions),
-            ("AMQP messages confirmed", self.of_queues),
+            ("MQTT messages acknowledged", self.mqtt_messages),
+            ("AMQP messages confirmed", self.amqp_messages),
             ("STOMP messages with a receipt", self.receipts),
             ("Kafka transactions committed", self.transactions),
             ("crossing messages acknowledged", self.crossings),
             ("deliveries' acks confirmed", self.acks),
             ("messages delivered again", self.redelivered),
         ];
-        let wrongs = ALL_WRONGS.map(|(wrong, name)| (name, self.findings.of(wrong)));
-        for (name, count) in rows.into_iter().chain(wrongs) {
+        let violations = ALL_VIOLATIONS.map(|(violation, name)| (name, self.findings.count_of(violation)));
+        for (name, count) in rows.into_iter().chain(violations) {
             writeln!(f, "{name:<34}{count:>8}")?;
         }
         Ok(())

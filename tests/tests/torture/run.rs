@@ -13,8 +13,9 @@ use tokio::task::JoinSet;
 use crate::append::{Kind, Producer};
 use crate::batches::Batches;
 use crate::bucket::Bucket;
+use crate::consumer::ConsumerWorkload;
 use crate::crossings::Crossings;
-use crate::look::look;
+use crate::final_check::check_streams;
 use crate::nemesis::{BULK, Fault, Nemesis, PROBE};
 use crate::nodes::{Nodes, Options};
 use crate::queues::Queues;
@@ -23,15 +24,14 @@ use crate::report::Report;
 use crate::sessions::Sessions;
 use crate::timeline::Timeline;
 use crate::transactions::Transactions;
-use crate::work::Work;
-use crate::world::{World, Wrong, login, within};
+use crate::world::{RunState, Violation, login, within};
 
 /// Timeout for the clients to finish. Each response has its own timeout, but a client may wait for many.
-const END: Duration = Duration::from_secs(120);
-const START: Duration = Duration::from_secs(60);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Allows one cluster under load at a time, because concurrent runs would slow each other down.
-pub static ALONE: Mutex<()> = Mutex::const_new(());
+pub static RUN_LOCK: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -39,40 +39,40 @@ pub struct Plan {
     pub time: Duration,
     pub options: Options,
     /// Once the streams exist, disks report fsyncs as successful without syncing.
-    pub disks_lie: bool,
+    pub fake_fsync: bool,
     pub faults: Vec<Fault>,
 }
 
 /// Executes `plan` and returns the report. Saves the nodes' logs on failure.
 pub async fn run(plan: &Plan) -> Result<Report> {
-    let alone = ALONE.lock().await;
-    let world = World::new();
+    let run_lock = RUN_LOCK.lock().await;
+    let world = RunState::new();
     let mut random = Random::new(plan.seed);
     let nodes = Nodes::start(plan.options)?;
     let mut nemesis = Nemesis::new(nodes, &plan.faults, random.split(), &world);
-    let result = torture(plan, &world, &mut nemesis, &mut random, alone).await;
+    let result = torture(plan, &world, &mut nemesis, &mut random, run_lock).await;
     let mut logs = None;
-    let is_wrong = world.findings.count() > 0 && !plan.disks_lie;
-    if result.is_err() || is_wrong {
+    let has_findings = world.findings.count() > 0 && !plan.fake_fsync;
+    if result.is_err() || has_findings {
         let (count, pid) = (plan.options.count, std::process::id());
-        let folder = std::env::temp_dir().join(format!("torture-{count}-{}-{pid}", plan.seed));
-        nemesis.nodes.keep_logs(&folder)?;
-        println!("the logs of the nodes are in {}", folder.display());
-        logs = Some(folder);
+        let dir = std::env::temp_dir().join(format!("torture-{count}-{}-{pid}", plan.seed));
+        nemesis.nodes.save_logs(&dir)?;
+        println!("the logs of the nodes are in {}", dir.display());
+        logs = Some(dir);
     }
     result.with_context(|| format!("seed {}, logs in {logs:?}", plan.seed))
 }
 
 async fn torture(
     plan: &Plan,
-    world: &Arc<World>,
+    world: &Arc<RunState>,
     nemesis: &mut Nemesis,
     random: &mut Random,
-    alone: MutexGuard<'_, ()>,
+    run_lock: MutexGuard<'_, ()>,
 ) -> Result<Report> {
     prepare(&nemesis.nodes).await.context("no cluster")?;
-    if plan.disks_lie {
-        nemesis.nodes.let_disks_lie()?;
+    if plan.fake_fsync {
+        nemesis.nodes.enable_fake_fsync()?;
     }
     let addresses = |front| nemesis.nodes.addresses(front);
     let sessions = Sessions::begin(
@@ -86,23 +86,23 @@ async fn torture(
         .await
         .context("no queues of AMQP")?;
     // With fake fsyncs, these workloads would wait minutes for lost data.
-    let is_honest = !plan.disks_lie;
-    let transactions = is_honest
+    let real_fsync = !plan.fake_fsync;
+    let transactions = real_fsync
         .then(|| Transactions::begin(&addresses("kafka")))
         .transpose()?;
-    let receipts = is_honest
+    let receipts = real_fsync
         .then(|| Receipts::begin(addresses("stomp"), world))
         .transpose()?;
-    let crossings = is_honest
+    let crossings = real_fsync
         .then(|| Crossings::begin(&nemesis.nodes, world))
         .transpose()?;
-    let batches = is_honest.then(|| Batches::begin(&nemesis.nodes, world));
+    let batches = real_fsync.then(|| Batches::begin(&nemesis.nodes, world));
     let mut clients = Clients::start(nemesis, world, random);
     clients.join(sessions.clients(random));
     clients.join(queues.clients(random));
     let begun = Instant::now();
-    while begun.elapsed() < plan.time && !world.findings.are_many() && !world.is_stuck() {
-        nemesis.strike().await?;
+    while begun.elapsed() < plan.time && !world.findings.at_limit() && !world.is_stuck() {
+        nemesis.inject_next().await?;
         if let Some(crossings) = &crossings {
             crossings.check_progress().await;
         }
@@ -110,32 +110,32 @@ async fn torture(
     world.end();
     let end_ms = world.now_ms();
     // With fake fsyncs, release the lock early, so that waiting for lost data does not block other runs.
-    let _alone = is_honest.then_some(alone);
+    let _run_lock = real_fsync.then_some(run_lock);
     let producers = clients.end(world).await?;
     nemesis.await_recovery().await.context("at the end")?;
     let transactions = transactions.map_or(Ok(0), |client| client.check(&world.findings))?;
-    let looked = look(nemesis, &producers, &clients.bucket, &clients.work, world).await;
-    looked.context("what is left can not be read")?;
+    let checked = check_streams(nemesis, &producers, &clients.bucket, &clients.work, world).await;
+    checked.context("what is left can not be read")?;
     if let Some(batches) = batches {
         batches.check(nemesis, &world.findings).await?;
     }
     sessions.check().await;
     queues.check().await;
-    let (crossings, lanes) = crossings.map(Crossings::finish).transpose()?.unwrap_or_default();
+    let (crossings, timeline_rows) = crossings.map(Crossings::finish).transpose()?.unwrap_or_default();
     let updates = clients.bucket.history().acknowledged;
     let (acks, redelivered) = clients.work.counts();
     Ok(Report {
         seed: plan.seed,
         nodes: nemesis.nodes.len(),
         time: begun.elapsed(),
-        tallies: nemesis.tallies.clone(),
+        fault_stats: nemesis.fault_stats.clone(),
         lost_bytes: nemesis.lost_bytes,
         lost_names: nemesis.lost_names,
         published: producers.iter().flat_map(Producer::acknowledged).count() as u64,
         refused: producers.iter().map(|producer| producer.refused).sum(),
         updates,
-        of_sessions: sessions.count(),
-        of_queues: queues.count(),
+        mqtt_messages: sessions.count(),
+        amqp_messages: queues.count(),
         receipts: receipts.map_or(Ok(0), Receipts::check)?,
         transactions,
         crossings,
@@ -144,18 +144,18 @@ async fn torture(
         findings: world.findings.clone(),
         timeline: Timeline {
             end_ms,
-            strikes: nemesis.strikes.clone(),
-            lanes,
+            fault_events: nemesis.fault_events.clone(),
+            client_rows: timeline_rows,
         },
     })
 }
 
 /// Creates the run's streams, retrying until the cluster is ready.
 pub async fn prepare(nodes: &Nodes) -> Result<()> {
-    let deadline = Instant::now() + START;
+    let deadline = Instant::now() + START_TIMEOUT;
     let replicas = nodes.len().min(5);
     loop {
-        let made = async {
+        let created = async {
             let mut api = login(nodes.address(0)).await?;
             api.stream(PROBE, json!({"num_replicas": replicas})).await?;
             api.stream(BULK, bulk::config(replicas, 4)).await?;
@@ -163,9 +163,9 @@ pub async fn prepare(nodes: &Nodes) -> Result<()> {
             Bucket::create(&mut api, replicas).await?;
             Batches::create(&mut api, replicas).await?;
             crate::sources::create(&mut api, replicas).await?;
-            Work::create(&mut api, replicas).await
+            ConsumerWorkload::create(&mut api, replicas).await
         };
-        match within(START, made).await {
+        match within(START_TIMEOUT, created).await {
             Ok(()) => return Ok(()),
             Err(error) if Instant::now() > deadline => return Err(error),
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
@@ -178,16 +178,16 @@ struct Clients {
     /// Each task yields its client's name and number of responses.
     others: JoinSet<(String, u64)>,
     bucket: Bucket,
-    work: Work,
+    work: ConsumerWorkload,
 }
 
 impl Clients {
-    fn start(nemesis: &Nemesis, world: &Arc<World>, random: &mut Random) -> Clients {
+    fn start(nemesis: &Nemesis, world: &Arc<RunState>, random: &mut Random) -> Clients {
         let mut clients = Clients {
             producers: JoinSet::new(),
             others: JoinSet::new(),
             bucket: Bucket::new(world),
-            work: Work::new(world),
+            work: ConsumerWorkload::new(world),
         };
         let nodes = 0..nemesis.nodes.len();
         let addresses: Arc<[_]> = nodes.map(|node| nemesis.nodes.address(node)).collect();
@@ -202,14 +202,14 @@ impl Clients {
             let others = &mut clients.others;
             for client in 0..2 {
                 let name = format!("n{node}.{client}");
-                let setting = clients.bucket.clone();
-                let setting = setting.run(name.clone(), address, random.split());
-                others.spawn(async move { (format!("the bucket's {name}"), setting.await) });
+                let kv_client = clients.bucket.clone();
+                let kv_client = kv_client.run(name.clone(), address, random.split());
+                others.spawn(async move { (format!("the bucket's {name}"), kv_client.await) });
             }
-            let taking = clients.work.clone().run(address, random.split());
-            others.spawn(async move { (format!("the consumer at n{node}"), taking.await) });
-            let feeding = clients.work.clone().feed(address, random.split());
-            others.spawn(async move { (format!("the publisher at n{node}"), feeding.await) });
+            let consumer = clients.work.clone().run(address, random.split());
+            others.spawn(async move { (format!("the consumer at n{node}"), consumer.await) });
+            let publisher = clients.work.clone().run_publisher(address, random.split());
+            others.spawn(async move { (format!("the publisher at n{node}"), publisher.await) });
         }
         clients
     }
@@ -221,7 +221,7 @@ impl Clients {
     }
 
     /// Waits for all clients to finish, and returns the producers.
-    async fn end(&mut self, world: &World) -> Result<Vec<Producer>> {
+    async fn end(&mut self, world: &RunState) -> Result<Vec<Producer>> {
         let all = async {
             let (mut producers, mut others) = (Vec::new(), Vec::new());
             while let Some(producer) = self.producers.join_next().await {
@@ -232,17 +232,19 @@ impl Clients {
             }
             Ok((producers, others))
         };
-        let (producers, mut answered) = within(END, all).await.context("a client does not end")?;
+        let (producers, mut response_counts) = within(FINISH_TIMEOUT, all)
+            .await
+            .context("a client does not end")?;
         // Skip pulse producers: with their short timeout, they may get no response on a slow machine.
         let waiting = producers.iter().filter(|producer| producer.kind != Kind::Pulse);
-        answered.extend(waiting.map(|producer| {
+        response_counts.extend(waiting.map(|producer| {
             let count = producer.acknowledged().count() as u64;
             (format!("producer {}", producer.id), count)
         }));
         // A client that never got a response has checked nothing.
-        for (who, count) in answered {
-            let what = || format!("{who} was never answered");
-            world.findings.check(count > 0, Wrong::Stuck, what);
+        for (name, count) in response_counts {
+            let describe = || format!("{name} was never answered");
+            world.findings.check(count > 0, Violation::Stuck, describe);
         }
         Ok(producers)
     }

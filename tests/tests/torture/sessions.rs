@@ -13,7 +13,7 @@ use mainstem_tests::mqtt::{Login, Packet, Publish, Version, Wire};
 use mainstem_tests::random::Random;
 use parking_lot::Mutex;
 
-use crate::world::{Findings, World, Wrong, within};
+use crate::world::{Findings, RunState, Violation, within};
 
 /// Number of publishers for each of QoS 1 and QoS 2.
 const PUBLISHERS: u64 = 2;
@@ -23,12 +23,12 @@ const MEMBERS: Range<u64> = SUBSCRIBERS..SUBSCRIBERS + 2;
 /// Messages that a publisher pipelines.
 const WINDOW: u64 = 4;
 /// Timeout for a response. The broker may wait several seconds for a new leader.
-pub const PATIENCE: Duration = Duration::from_secs(15);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for draining the sessions.
-const DRAIN: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 const END: &str = "end";
 /// After this many messages, a publisher sets a retained value and reads it back through a random node.
-const RETAINED: u64 = 20;
+const RETAIN_EVERY: u64 = 20;
 
 /// MQTT acknowledgement packet types.
 pub const PUBACK: u8 = 4;
@@ -38,34 +38,38 @@ pub const PUBCOMP: u8 = 7;
 
 /// The message numbers that one session received from each publisher, in arrival order and including duplicates.
 #[derive(Debug, Default)]
-struct Got {
+struct SessionHistory {
     numbers: BTreeMap<u64, Vec<u64>>,
     /// QoS 2 packet IDs for which the broker has not yet sent PUBREL.
-    received: HashSet<u16>,
+    unreleased: HashSet<u16>,
     has_ended: bool,
 }
 
 #[derive(Clone)]
 pub struct Sessions {
     nodes: Arc<[SocketAddr]>,
-    world: Arc<World>,
+    world: Arc<RunState>,
     /// Whether the broker may refuse messages. This disables pipelining, because a resent message would follow the ones
     /// pipelined after it.
     may_refuse: bool,
     /// Each publisher's last acknowledged number; all earlier ones were acknowledged too.
     sent: Arc<Mutex<BTreeMap<u64, u64>>>,
-    got: Arc<Mutex<BTreeMap<u64, Got>>>,
+    histories: Arc<Mutex<BTreeMap<u64, SessionHistory>>>,
 }
 
 impl Sessions {
     /// Creates the sessions and their subscriptions, so that they receive everything published afterwards.
-    pub async fn begin(nodes: Arc<[SocketAddr]>, world: &Arc<World>, may_refuse: bool) -> Result<Sessions> {
+    pub async fn begin(
+        nodes: Arc<[SocketAddr]>,
+        world: &Arc<RunState>,
+        may_refuse: bool,
+    ) -> Result<Sessions> {
         let sessions = Sessions {
             nodes,
             world: Arc::clone(world),
             may_refuse,
             sent: Arc::default(),
-            got: Arc::default(),
+            histories: Arc::default(),
         };
         for id in 0..MEMBERS.end {
             let mut wire = login("s", id).connect(sessions.nodes[0]).await?;
@@ -75,7 +79,7 @@ impl Sessions {
                 "t/#"
             };
             ensure!(wire.subscribe(filter, 2).await? == 2, "QoS 2 is not granted");
-            sessions.got.lock().insert(id, Got::default());
+            sessions.histories.lock().insert(id, SessionHistory::default());
         }
         Ok(sessions)
     }
@@ -99,106 +103,115 @@ impl Sessions {
         if self.may_refuse {
             publisher.window = 1;
         }
-        let mut answers = 0;
+        let mut responses = 0;
         while !self.world.is_over() {
             let address = self.nodes[random.within(0..self.nodes.len() as u64) as usize];
             // Ignore the cause of the error: the next connection continues from the same state.
             let ended = match is_publisher {
                 true => {
-                    self.publish(&mut publisher, address, &mut random, &mut answers)
+                    self.publish(&mut publisher, address, &mut random, &mut responses)
                         .await
                 }
-                false => self.take(id, address, &mut random, &mut answers).await,
+                false => self.receive(id, address, &mut random, &mut responses).await,
             };
             if ended.is_err() {
                 self.world.pause().await;
             }
         }
-        answers
+        responses
     }
 
     async fn publish(
         &self,
-        of: &mut Publisher,
+        publisher: &mut Publisher,
         address: SocketAddr,
         random: &mut Random,
-        answers: &mut u64,
+        responses: &mut u64,
     ) -> Result<()> {
-        let mut wire = within(PATIENCE, login("p", of.id).connect(address)).await?;
-        let is_known = wire.session_present || of.number == 0;
-        self.world.findings.check(is_known, Wrong::Lost, || {
-            format!("the session of publisher {}", of.id)
+        let mut wire = within(RESPONSE_TIMEOUT, login("p", publisher.id).connect(address)).await?;
+        let is_known = wire.session_present || publisher.number == 0;
+        self.world.findings.check(is_known, Violation::Lost, || {
+            format!("the session of publisher {}", publisher.id)
         });
         for _ in 0..random.within(20..200) {
             if self.world.is_over() {
                 return Ok(());
             }
-            within(PATIENCE, of.step(&mut wire)).await?;
-            self.sent.lock().insert(of.id, of.number);
+            within(RESPONSE_TIMEOUT, publisher.step(&mut wire)).await?;
+            self.sent.lock().insert(publisher.id, publisher.number);
             self.world.acknowledged();
-            *answers += 1;
-            if of.number.is_multiple_of(RETAINED) {
-                self.retain(of, &mut wire, random).await?;
+            *responses += 1;
+            if publisher.number.is_multiple_of(RETAIN_EVERY) {
+                self.retain(publisher, &mut wire, random).await?;
             }
         }
         Ok(())
     }
 
     /// Publishes a retained value, and checks that after the PUBACK a new subscriber on any node sees it or a newer one.
-    async fn retain(&self, of: &Publisher, wire: &mut Wire, random: &mut Random) -> Result<()> {
-        let (topic, number) = (format!("r/{}", of.id), of.number);
+    async fn retain(&self, publisher: &Publisher, wire: &mut Wire, random: &mut Random) -> Result<()> {
+        let (topic, number) = (format!("r/{}", publisher.id), publisher.number);
         let message = Publish::new(&topic, number.to_string()).qos(1).retained();
-        let code = within(PATIENCE, wire.publish(&message)).await?;
+        let code = within(RESPONSE_TIMEOUT, wire.publish(&message)).await?;
         ensure!(code < 0x80, "refused with {code:#x}");
         let address = self.nodes[random.within(0..self.nodes.len() as u64) as usize];
         let seen = async {
-            let mut reader = Login::v5(&format!("r{}", of.id)).connect(address).await?;
+            let mut reader = Login::v5(&format!("r{}", publisher.id)).connect(address).await?;
             reader.subscribe(&topic, 0).await?;
             // The retained message arrives before PINGRESP or not at all.
             reader.round_trip().await
         };
-        let Ok(seen) = within(PATIENCE, seen).await else {
+        let Ok(seen) = within(RESPONSE_TIMEOUT, seen).await else {
             return Ok(());
         };
         let value = seen
             .first()
-            .and_then(|message| message.said().parse::<u64>().ok());
+            .and_then(|message| message.payload_text().parse::<u64>().ok());
         self.world
             .findings
-            .check(value >= Some(number), Wrong::Stale, || {
+            .check(value >= Some(number), Violation::Stale, || {
                 format!("{topic} is {value:?} after {number} was acknowledged")
             });
         Ok(())
     }
 
-    async fn take(&self, id: u64, address: SocketAddr, random: &mut Random, answers: &mut u64) -> Result<()> {
-        let mut wire = within(PATIENCE, login("s", id).connect(address)).await?;
+    async fn receive(
+        &self,
+        id: u64,
+        address: SocketAddr,
+        random: &mut Random,
+        responses: &mut u64,
+    ) -> Result<()> {
+        let mut wire = within(RESPONSE_TIMEOUT, login("s", id).connect(address)).await?;
         self.world
             .findings
-            .check(wire.session_present, Wrong::Lost, || format!("the session {id}"));
+            .check(wire.session_present, Violation::Lost, || {
+                format!("the session {id}")
+            });
         let packets = random.within(50..600);
         for _ in 0..packets {
             if self.world.is_over() {
                 break;
             }
-            let packet = within(PATIENCE, wire.packet()).await?;
-            *answers += 1;
+            let packet = within(RESPONSE_TIMEOUT, wire.packet()).await?;
+            *responses += 1;
             // Occasionally disconnect without sending the acknowledgement.
-            let is_silent = random.within(0..50) == 0;
-            self.handle(id, &mut wire, packet, is_silent).await?;
-            if is_silent {
+            let skip_ack = random.within(0..50) == 0;
+            self.handle(id, &mut wire, packet, skip_ack).await?;
+            if skip_ack {
                 break;
             }
         }
         Ok(())
     }
 
-    async fn handle(&self, id: u64, wire: &mut Wire, packet: Packet, is_silent: bool) -> Result<()> {
+    async fn handle(&self, id: u64, wire: &mut Wire, packet: Packet, skip_ack: bool) -> Result<()> {
         let (kind, packet_id) = match packet {
             Packet::Publish(message) => {
-                let is_new = message.qos != 2 || self.got(id, |got| got.received.insert(message.packet_id));
+                let is_new =
+                    message.qos != 2 || self.with_history(id, |got| got.unreleased.insert(message.packet_id));
                 if is_new {
-                    self.note(id, &message);
+                    self.record_delivery(id, &message);
                 }
                 (if message.qos == 2 { PUBREC } else { PUBACK }, message.packet_id)
             }
@@ -207,45 +220,53 @@ impl Sessions {
                 packet_id,
                 ..
             } => {
-                self.got(id, |got| got.received.remove(&packet_id));
+                self.with_history(id, |got| got.unreleased.remove(&packet_id));
                 (PUBCOMP, packet_id)
             }
             other => bail!("{other:?}"),
         };
-        match is_silent {
+        match skip_ack {
             true => Ok(()),
             false => wire.ack(kind, packet_id).await,
         }
     }
 
-    fn got<R>(&self, id: u64, look: impl FnOnce(&mut Got) -> R) -> R {
-        look(self.got.lock().entry(id).or_default())
+    fn with_history<R>(&self, id: u64, access: impl FnOnce(&mut SessionHistory) -> R) -> R {
+        access(self.histories.lock().entry(id).or_default())
     }
 
-    fn note(&self, id: u64, message: &Publish) {
-        if message.said() == END {
-            return self.got(id, |got| got.has_ended = true);
+    fn record_delivery(&self, id: u64, message: &Publish) {
+        if message.payload_text() == END {
+            return self.with_history(id, |got| got.has_ended = true);
         }
-        let of = message.topic.strip_prefix("t/").and_then(|of| of.parse().ok());
-        match (of, message.said().parse()) {
-            (Some(of), Ok(number)) => self.got(id, |got| got.numbers.entry(of).or_default().push(number)),
-            _ => self.world.findings.add(Wrong::Invented, format!("{message:?}")),
+        let publisher_id = message
+            .topic
+            .strip_prefix("t/")
+            .and_then(|publisher_id| publisher_id.parse().ok());
+        match (publisher_id, message.payload_text().parse()) {
+            (Some(publisher_id), Ok(number)) => self.with_history(id, |got| {
+                got.numbers.entry(publisher_id).or_default().push(number)
+            }),
+            _ => self
+                .world
+                .findings
+                .add(Violation::Invented, format!("{message:?}")),
         }
     }
 
     /// Drains the sessions, and compares the received messages with the acknowledged ones.
     pub async fn check(&self) {
-        let deadline = Instant::now() + DRAIN;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         for id in 0..SUBSCRIBERS {
-            while !self.got(id, |got| got.has_ended) {
-                let drained = within(DRAIN, self.drain(id)).await;
+            while !self.with_history(id, |got| got.has_ended) {
+                let drained = within(DRAIN_TIMEOUT, self.drain(id)).await;
                 if Instant::now() > deadline {
-                    let what = format!("the session {id} does not come to an end: {drained:?}");
-                    return self.world.findings.add(Wrong::Stuck, what);
+                    let description = format!("the session {id} does not come to an end: {drained:?}");
+                    return self.world.findings.add(Violation::Stuck, description);
                 }
             }
         }
-        let _ = within(DRAIN, async {
+        let _ = within(DRAIN_TIMEOUT, async {
             tokio::select! {
                 () = self.drain_member(MEMBERS.start) => Ok(()),
                 () = self.drain_member(MEMBERS.start + 1) => Ok(()),
@@ -253,7 +274,7 @@ impl Sessions {
         })
         .await;
         let shared = self.shared();
-        let (sent, got) = (self.sent.lock(), self.got.lock());
+        let (sent, got) = (self.sent.lock(), self.histories.lock());
         for (id, got) in got.range(..SUBSCRIBERS) {
             check(&sent, &got.numbers, *id, &self.world.findings);
         }
@@ -263,8 +284,8 @@ impl Sessions {
     /// Returns the merged messages of all members. They are sorted, because a shared subscription has no order.
     fn shared(&self) -> BTreeMap<u64, Vec<u64>> {
         let mut shared: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
-        for (of, numbers) in self.got.lock().range(MEMBERS).flat_map(|(_, got)| &got.numbers) {
-            shared.entry(*of).or_default().extend(numbers);
+        for (publisher_id, numbers) in self.histories.lock().range(MEMBERS).flat_map(|(_, got)| &got.numbers) {
+            shared.entry(*publisher_id).or_default().extend(numbers);
         }
         shared.values_mut().for_each(|numbers| numbers.sort_unstable());
         shared
@@ -286,16 +307,16 @@ impl Sessions {
         });
         loop {
             let shared = self.shared();
-            let has = |of: &u64, number: u64| {
+            let has = |publisher_id: &u64, number: u64| {
                 shared
-                    .get(of)
+                    .get(publisher_id)
                     .is_some_and(|numbers| numbers.binary_search(&number).is_ok())
             };
             if self
                 .sent
                 .lock()
                 .iter()
-                .all(|(of, last)| (1..=*last).all(|number| has(of, number)))
+                .all(|(publisher_id, last)| (1..=*last).all(|number| has(publisher_id, number)))
             {
                 return;
             }
@@ -307,7 +328,7 @@ impl Sessions {
         let mut wire = login("s", id).connect(self.nodes[0]).await?;
         let mut publisher = Login::v5("end").connect(self.nodes[0]).await?;
         publisher.publish(&Publish::new("t/end", END).qos(1)).await?;
-        while !self.got(id, |got| got.has_ended) {
+        while !self.with_history(id, |got| got.has_ended) {
             let packet = wire.packet().await?;
             self.handle(id, &mut wire, packet, false).await?;
         }
@@ -321,7 +342,7 @@ impl Sessions {
 }
 
 fn login(kind: &str, id: u64) -> Login {
-    Login::v5(&format!("{kind}{id}")).keeping()
+    Login::v5(&format!("{kind}{id}")).persistent()
 }
 
 /// Publishes consecutive numbers from 1, one window at a time, and resends unacknowledged messages.
@@ -354,11 +375,11 @@ impl Publisher {
     pub async fn step(&mut self, wire: &mut Wire) -> Result<()> {
         let packet_id = |number: u64| (number % 60_000) as u16 + 1;
         let (first, last) = (self.number + 1, self.number + self.window);
-        let (unanswered, dup) = (
+        let (unacked, dup) = (
             first + self.received..=last,
             std::mem::replace(&mut self.is_sent, true),
         );
-        for number in unanswered.clone() {
+        for number in unacked.clone() {
             let message = Publish {
                 packet_id: packet_id(number),
                 dup,
@@ -368,7 +389,7 @@ impl Publisher {
             // Spreads the window over several log entries.
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        for number in unanswered {
+        for number in unacked {
             let code = wire
                 .expect_ack(if self.qos == 2 { PUBREC } else { PUBACK }, packet_id(number))
                 .await?;
@@ -391,22 +412,22 @@ impl Publisher {
 /// Checks a session for loss, duplicates and reordering. `sent` has each publisher's last number, and `got` the numbers received
 /// from each.
 pub fn check(sent: &BTreeMap<u64, u64>, got: &BTreeMap<u64, Vec<u64>>, session: u64, findings: &Findings) {
-    for (of, last) in sent {
-        let numbers = got.get(of).map(Vec::as_slice).unwrap_or_default();
+    for (publisher_id, last) in sent {
+        let numbers = got.get(publisher_id).map(Vec::as_slice).unwrap_or_default();
         let (mut seen, mut highest) = (HashSet::new(), 0);
         for &number in numbers {
             let is_new = seen.insert(number);
-            findings.check(is_new || of.is_multiple_of(2), Wrong::Twice, || {
-                format!("session {session} got {number} of {of} twice, with QoS 2")
+            findings.check(is_new || publisher_id.is_multiple_of(2), Violation::Twice, || {
+                format!("session {session} got {number} of {publisher_id} twice, with QoS 2")
             });
-            findings.check(!is_new || number > highest, Wrong::Disorder, || {
-                format!("session {session} got {number} of {of} after {highest}")
+            findings.check(!is_new || number > highest, Violation::Disorder, || {
+                format!("session {session} got {number} of {publisher_id} after {highest}")
             });
             highest = highest.max(number);
         }
         let missing = (1..=*last).find(|number| !seen.contains(number));
-        findings.check(missing.is_none(), Wrong::Lost, || {
-            format!("session {session} never got {missing:?} of {of}, which was acknowledged")
+        findings.check(missing.is_none(), Violation::Lost, || {
+            format!("session {session} never got {missing:?} of {publisher_id}, which was acknowledged")
         });
     }
 }
@@ -416,14 +437,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_session_must_not_see_is_found() {
+    fn loss_duplicates_and_reordering_are_found() {
         let sent = BTreeMap::from([(0, 3), (1, 3)]);
         let cases = [
             (vec![1, 2, 3], vec![1, 2, 3], vec![]),
             (vec![1, 2, 2, 1, 3], vec![1, 2, 3, 4], vec![]),
-            (vec![1, 2, 3], vec![1, 2, 2, 3], vec![Wrong::Twice]),
-            (vec![1, 3], vec![1, 2, 3], vec![Wrong::Lost]),
-            (vec![1, 3, 2], vec![1, 2, 3], vec![Wrong::Disorder]),
+            (vec![1, 2, 3], vec![1, 2, 2, 3], vec![Violation::Twice]),
+            (vec![1, 3], vec![1, 2, 3], vec![Violation::Lost]),
+            (vec![1, 3, 2], vec![1, 2, 3], vec![Violation::Disorder]),
         ];
         for (first, second, expected) in cases {
             let findings = Findings::default();

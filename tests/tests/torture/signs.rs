@@ -12,7 +12,7 @@ use crate::net::{Network, pairs};
 use crate::nodes::Nodes;
 
 /// Timeout for a packet on a working link.
-const ARRIVAL: Duration = Duration::from_secs(10);
+const PACKET_TIMEOUT: Duration = Duration::from_secs(10);
 /// Sender ID in packets that come from the test process rather than from a node.
 const OUTSIDE: u8 = 0xFF;
 
@@ -49,18 +49,18 @@ impl Signs {
     }
 
     /// Returns the symptoms of `fault` when it targets n0 of three nodes.
-    fn of(fault: Fault) -> Signs {
+    fn for_first_node(fault: Fault) -> Signs {
         match fault {
             Fault::KillOne | Fault::KillLeader | Fault::PowerOne | Fault::SmallDisks => Signs::gone([0]),
-            Fault::FlipOne | Fault::CutOne | Fault::LoseOne | Fault::ClockSkew => Signs::gone([0]),
+            Fault::FlipBits | Fault::TruncateFile | Fault::DeleteFile | Fault::ClockSkew => Signs::gone([0]),
             Fault::KillMajority => Signs::gone([0, 1]),
             Fault::KillAll | Fault::PowerAll => Signs::gone([0, 1, 2]),
             Fault::PauseOne | Fault::PauseLeader => Signs::still([0]),
             Fault::PauseMajority => Signs::still([0, 1]),
             Fault::IsolateLeader | Fault::IsolateOne => Signs::cut([(0, 1), (0, 2), (1, 0), (2, 0)]),
             Fault::Halves => Signs::cut([(0, 2), (1, 2), (2, 0), (2, 1)]),
-            Fault::LeaderDeaf => Signs::cut([(1, 0), (2, 0)]),
-            Fault::LeaderMute => Signs::cut([(0, 1), (0, 2)]),
+            Fault::DropToLeader => Signs::cut([(1, 0), (2, 0)]),
+            Fault::DropFromLeader => Signs::cut([(0, 1), (0, 2)]),
             Fault::OneWay => Signs::cut([(0, 1)]),
             Fault::SlowLinks | Fault::RollingRestart => Signs::default(),
         }
@@ -68,7 +68,9 @@ impl Signs {
 
     /// Returns the symptoms of `fault` when it targets `victim` of three nodes.
     pub fn expected(fault: Fault, victim: usize) -> Signs {
-        let (signs, node) = (Signs::of(fault), |number: usize| (number + victim) % 3);
+        let (signs, node) = (Signs::for_first_node(fault), |number: usize| {
+            (number + victim) % 3
+        });
         let links = signs.cut.into_iter();
         Signs {
             gone: signs.gone.into_iter().map(node).collect(),
@@ -79,17 +81,17 @@ impl Signs {
 }
 
 /// Observes a cluster's symptoms.
-pub struct Eyes {
+pub struct Observer {
     /// A socket in each node's network namespace, with its address.
     sockets: Vec<(UdpSocket, SocketAddr)>,
     outside: UdpSocket,
 }
 
-impl Eyes {
-    pub fn open(nodes: &Nodes) -> Result<Eyes> {
+impl Observer {
+    pub fn open(nodes: &Nodes) -> Result<Observer> {
         let socket = |network: &Network, node| -> Result<(UdpSocket, SocketAddr)> {
             let socket = network.socket(node)?;
-            socket.set_read_timeout(Some(ARRIVAL))?;
+            socket.set_read_timeout(Some(PACKET_TIMEOUT))?;
             let address = socket.local_addr()?;
             Ok((socket, address))
         };
@@ -97,15 +99,15 @@ impl Eyes {
             Some(network) => (0..nodes.len()).map(|node| socket(network, node)).collect(),
             None => Ok(Vec::new()),
         };
-        Ok(Eyes {
+        Ok(Observer {
             sockets: sockets.context("sockets of nodes")?,
             outside: UdpSocket::bind("0.0.0.0:0")?,
         })
     }
 
-    pub fn look(&self, nodes: &Nodes) -> Result<Signs> {
+    pub fn observe(&self, nodes: &Nodes) -> Result<Signs> {
         let mut signs = Signs {
-            cut: self.cut()?,
+            cut: self.cut_links()?,
             ..Signs::default()
         };
         for node in 0..nodes.len() {
@@ -118,7 +120,7 @@ impl Eyes {
         Ok(signs)
     }
 
-    fn cut(&self) -> Result<BTreeSet<(usize, usize)>> {
+    fn cut_links(&self) -> Result<BTreeSet<(usize, usize)>> {
         let mut cut: BTreeSet<_> = pairs(self.sockets.len()).collect();
         for (from, to) in pairs(self.sockets.len()) {
             self.sockets[from].0.send_to(&[from as u8], self.sockets[to].1)?;

@@ -7,22 +7,22 @@ use anyhow::Result;
 use mainstem_tests::jetstream::Api;
 use serde_json::json;
 
+use crate::consumer::{self, Job};
 use crate::nodes::Nodes;
-use crate::work::{self, Job};
-use crate::world::{Findings, Wrong, login, within};
+use crate::world::{Findings, Violation, login, within};
 
 const MIRROR: &str = "jobs-mirror";
 const QUEUE: &str = "jobs-queue";
 const SOURCED: &str = "jobs-sourced";
 pub const COPIES: [&str; 2] = [MIRROR, SOURCED];
-const CATCH_UP: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn create(api: &mut Api, replicas: usize) -> Result<()> {
     for (name, mut config) in [
-        (MIRROR, json!({"mirror": {"name": work::STREAM}})),
+        (MIRROR, json!({"mirror": {"name": consumer::STREAM}})),
         (
             QUEUE,
-            json!({"sources": [{"name": work::STREAM}], "retention": "workqueue"}),
+            json!({"sources": [{"name": consumer::STREAM}], "retention": "workqueue"}),
         ),
         (SOURCED, json!({"sources": [{"name": QUEUE}]})),
     ] {
@@ -40,8 +40,8 @@ pub async fn create(api: &mut Api, replicas: usize) -> Result<()> {
 /// Waits until `copy` reaches sequence `last`. A timeout is ignored, because [`check`] reports the missing messages.
 pub async fn await_copy(nodes: &Nodes, copy: &str, last: u64) {
     let begun = Instant::now();
-    while begun.elapsed() < CATCH_UP {
-        let state = within(CATCH_UP, async {
+    while begun.elapsed() < CATCH_UP_TIMEOUT {
+        let state = within(CATCH_UP_TIMEOUT, async {
             login(nodes.address(0)).await?.state(copy).await
         })
         .await;
@@ -54,14 +54,14 @@ pub async fn await_copy(nodes: &Nodes, copy: &str, last: u64) {
 
 pub fn check(name: &str, original: &[Job], copy: &[Job], findings: &Findings) {
     let differs = original.iter().zip(copy).find(|(one, other)| one != other);
-    let what = || {
+    let describe = || {
         format!(
             "{name} has {} of {} messages; first difference: {differs:?}",
             copy.len(),
             original.len()
         )
     };
-    findings.check(copy.len() >= original.len(), Wrong::Lost, what);
-    findings.check(copy.len() <= original.len(), Wrong::Twice, what);
-    findings.check(differs.is_none(), Wrong::Diverged, what);
+    findings.check(copy.len() >= original.len(), Violation::Lost, describe);
+    findings.check(copy.len() <= original.len(), Violation::Twice, describe);
+    findings.check(differs.is_none(), Violation::Diverged, describe);
 }

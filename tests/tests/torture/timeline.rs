@@ -17,14 +17,14 @@ const ACTIVE: &str = "#56b4e9";
 const LOST: &str = "#d00";
 
 #[derive(Clone, Copy)]
-pub struct Strike {
+pub struct FaultEvent {
     pub fault: Fault,
     pub begun_ms: u64,
     pub healed_ms: u64,
     pub recovered_ms: u64,
 }
 
-pub struct Lane {
+pub struct ClientRow {
     pub name: String,
     pub events_ms: Vec<u64>,
     /// Acknowledgement times of the messages that never arrived.
@@ -33,8 +33,8 @@ pub struct Lane {
 
 pub struct Timeline {
     pub end_ms: u64,
-    pub strikes: Vec<Strike>,
-    pub lanes: Vec<Lane>,
+    pub fault_events: Vec<FaultEvent>,
+    pub client_rows: Vec<ClientRow>,
 }
 
 impl Timeline {
@@ -77,11 +77,11 @@ fn periods(events_ms: &[u64]) -> Vec<(u64, u64)> {
 
 impl fmt::Display for Timeline {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let faults: BTreeSet<Fault> = self.strikes.iter().map(|strike| strike.fault).collect();
-        let first_lane = faults.len() + 3;
+        let faults: BTreeSet<Fault> = self.fault_events.iter().map(|event| event.fault).collect();
+        let first_client_row = faults.len() + 3;
         let (width, height) = (
             LABEL_WIDTH + PLOT_WIDTH + 50,
-            (first_lane + self.lanes.len() + 1) * ROW_HEIGHT,
+            (first_client_row + self.client_rows.len() + 1) * ROW_HEIGHT,
         );
         let style = r#"font-family="sans-serif" font-size="12""#;
         writeln!(
@@ -109,14 +109,14 @@ impl fmt::Display for Timeline {
         }
         for (row, fault) in (2..).zip(faults) {
             label(f, 5, row, "black", fault.name())?;
-            for strike in self.strikes.iter().filter(|strike| strike.fault == fault) {
-                self.bar(f, row, (strike.healed_ms, strike.recovered_ms), RECOVERY)?;
-                self.bar(f, row, (strike.begun_ms, strike.healed_ms), FAULT)?;
+            for event in self.fault_events.iter().filter(|event| event.fault == fault) {
+                self.bar(f, row, (event.healed_ms, event.recovered_ms), RECOVERY)?;
+                self.bar(f, row, (event.begun_ms, event.healed_ms), FAULT)?;
             }
         }
-        for (row, lane) in (first_lane..).zip(&self.lanes) {
-            label(f, 5, row, "black", &lane.name)?;
-            for (events_ms, color) in [(&lane.events_ms, ACTIVE), (&lane.lost_ms, LOST)] {
+        for (row, client) in (first_client_row..).zip(&self.client_rows) {
+            label(f, 5, row, "black", &client.name)?;
+            for (events_ms, color) in [(&client.events_ms, ACTIVE), (&client.lost_ms, LOST)] {
                 periods(events_ms)
                     .into_iter()
                     .try_for_each(|period| self.bar(f, row, period, color))?;

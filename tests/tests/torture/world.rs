@@ -11,16 +11,16 @@ use mainstem_tests::jetstream::Api;
 use parking_lot::{Mutex, MutexGuard};
 
 /// Timeout for connecting to a node. A paused node never completes the handshake.
-const LOGIN: Duration = Duration::from_secs(3);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Delay before a client reconnects.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Maximum number of findings whose description is kept; more would add no information.
-const MANY: usize = 40;
+const MAX_DESCRIBED: usize = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Wrong {
+pub enum Violation {
     /// An acknowledged message is missing, or was replaced by different content.
     Lost,
     /// A message is stored more than once, or was delivered after its acknowledgement was confirmed.
@@ -43,41 +43,41 @@ pub enum Wrong {
     Stalled,
 }
 
-pub const ALL_WRONGS: [(Wrong, &str); 10] = [
-    (Wrong::Lost, "lost"),
-    (Wrong::Twice, "duplicated"),
-    (Wrong::Disorder, "out of order"),
-    (Wrong::TookEffect, "took effect though refused"),
-    (Wrong::Invented, "never sent"),
-    (Wrong::Diverged, "different on some node"),
-    (Wrong::Stale, "stale reads"),
-    (Wrong::Backwards, "gone backwards"),
-    (Wrong::Stuck, "stuck after healing"),
-    (Wrong::Stalled, "stalled while connected"),
+pub const ALL_VIOLATIONS: [(Violation, &str); 10] = [
+    (Violation::Lost, "lost"),
+    (Violation::Twice, "duplicated"),
+    (Violation::Disorder, "out of order"),
+    (Violation::TookEffect, "took effect though refused"),
+    (Violation::Invented, "never sent"),
+    (Violation::Diverged, "different on some node"),
+    (Violation::Stale, "stale reads"),
+    (Violation::Backwards, "gone backwards"),
+    (Violation::Stuck, "stuck after healing"),
+    (Violation::Stalled, "stalled while connected"),
 ];
 
 /// The violations found by all clients and checkers.
 #[derive(Clone, Debug, Default)]
-pub struct Findings(Arc<Mutex<Vec<(Wrong, String)>>>);
+pub struct Findings(Arc<Mutex<Vec<(Violation, String)>>>);
 
 impl Findings {
-    fn all(&self) -> MutexGuard<'_, Vec<(Wrong, String)>> {
+    fn all(&self) -> MutexGuard<'_, Vec<(Violation, String)>> {
         self.0.lock()
     }
 
-    pub fn add(&self, wrong: Wrong, what: String) {
+    pub fn add(&self, violation: Violation, description: String) {
         let mut all = self.all();
-        let is_new = all.len() < MANY;
-        if is_new {
-            println!("{wrong:?}: {what}");
+        let is_described = all.len() < MAX_DESCRIBED;
+        if is_described {
+            println!("{violation:?}: {description}");
         }
-        all.push((wrong, if is_new { what } else { String::new() }));
+        all.push((violation, if is_described { description } else { String::new() }));
     }
 
     /// Records a violation unless `holds` is true.
-    pub fn check(&self, holds: bool, wrong: Wrong, what: impl FnOnce() -> String) {
+    pub fn check(&self, holds: bool, violation: Violation, describe: impl FnOnce() -> String) {
         if !holds {
-            self.add(wrong, what());
+            self.add(violation, describe());
         }
     }
 
@@ -85,37 +85,37 @@ impl Findings {
         self.all().len()
     }
 
-    pub fn of(&self, wrong: Wrong) -> u64 {
-        self.all().iter().filter(|(kind, _)| *kind == wrong).count() as u64
+    pub fn count_of(&self, violation: Violation) -> u64 {
+        self.all().iter().filter(|(kind, _)| *kind == violation).count() as u64
     }
 
     #[cfg(test)]
-    pub fn kinds(&self) -> Vec<Wrong> {
+    pub fn kinds(&self) -> Vec<Violation> {
         self.all().iter().map(|(kind, _)| *kind).collect()
     }
 
-    pub fn first(&self) -> Option<(Wrong, String)> {
+    pub fn first(&self) -> Option<(Violation, String)> {
         self.all().first().cloned()
     }
 
     /// Returns the findings whose description was kept.
-    pub fn described(&self) -> Vec<(Wrong, String)> {
-        self.all().iter().take(MANY).cloned().collect()
+    pub fn described(&self) -> Vec<(Violation, String)> {
+        self.all().iter().take(MAX_DESCRIBED).cloned().collect()
     }
 
-    pub fn are_many(&self) -> bool {
-        self.count() >= MANY
+    pub fn at_limit(&self) -> bool {
+        self.count() >= MAX_DESCRIBED
     }
 }
 
 /// Tracks the longest interval between acknowledgements.
 #[derive(Debug, Default)]
-pub struct Gap {
+pub struct AckGap {
     last_ms: AtomicU64,
     longest_ms: AtomicU64,
 }
 
-impl Gap {
+impl AckGap {
     fn acknowledged(&self, now_ms: u64) {
         let last = self.last_ms.fetch_max(now_ms, Ordering::Relaxed);
         let gap = now_ms.saturating_sub(last);
@@ -130,20 +130,20 @@ impl Gap {
 }
 
 #[derive(Debug)]
-pub struct World {
+pub struct RunState {
     pub findings: Findings,
     begun: Instant,
     over: AtomicBool,
-    gap: Gap,
+    gap: AckGap,
 }
 
-impl World {
-    pub fn new() -> Arc<World> {
-        Arc::new(World {
+impl RunState {
+    pub fn new() -> Arc<RunState> {
+        Arc::new(RunState {
             findings: Findings::default(),
             begun: Instant::now(),
             over: AtomicBool::new(false),
-            gap: Gap::default(),
+            gap: AckGap::default(),
         })
     }
 
@@ -157,7 +157,7 @@ impl World {
 
     /// Whether the cluster has failed to recover, which makes further faults pointless.
     pub fn is_stuck(&self) -> bool {
-        self.findings.of(Wrong::Stuck) > 0
+        self.findings.count_of(Violation::Stuck) > 0
     }
 
     pub fn now_ms(&self) -> u64 {
@@ -176,12 +176,12 @@ impl World {
 
     /// Sleeps for the reconnect delay.
     pub async fn pause(&self) {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 pub async fn login(address: SocketAddr) -> Result<Api> {
-    within(LOGIN, Api::login_at(address, "")).await
+    within(LOGIN_TIMEOUT, Api::login_at(address, "")).await
 }
 
 pub async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
@@ -193,8 +193,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_gap_counts_also_if_it_goes_on() {
-        let gap = Gap::default();
+    fn the_longest_gap_includes_the_ongoing_one() {
+        let gap = AckGap::default();
         for now_ms in [10, 20, 500, 510] {
             gap.acknowledged(now_ms);
         }

@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::kafka::{Client, batch, kcat, start_cluster_of};
+use mainstem_tests::kafka::{Client, batch, kcat, start_cluster_binary};
 use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
 use serde_json::{Value, json};
@@ -52,7 +52,7 @@ async fn until_replicated(node: &Server) -> Result<()> {
     until("the memory stream is replicated", async || {
         let info = Api::open(node)
             .await?
-            .done("STREAM.INFO.memory", &Value::Null)
+            .call_ok("STREAM.INFO.memory", &Value::Null)
             .await?;
         Ok((0..2)
             .all(|at| info["cluster"]["replicas"][at]["current"] == true)
@@ -63,8 +63,8 @@ async fn until_replicated(node: &Server) -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs a binary that does not validate batches: make upgrade FROM=4662c1f"]
-async fn readers_pass_malformed_batches() -> Result<()> {
-    let mut nodes = start_cluster_of(&binaries::previous()?.canonicalize()?)?;
+async fn readers_skip_malformed_batches() -> Result<()> {
+    let mut nodes = start_cluster_binary(&binaries::previous()?.canonicalize()?)?;
     let batches = [
         batch((-1, 0), &["first"]),
         gzipped(1, b"??")?,
@@ -78,7 +78,7 @@ async fn readers_pass_malformed_batches() -> Result<()> {
         until("the stream exists", async || {
             Api::open(&nodes[0])
                 .await?
-                .done(&format!("STREAM.CREATE.{topic}"), &config)
+                .call_ok(&format!("STREAM.CREATE.{topic}"), &config)
                 .await
                 .map(Some)
         })

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::kafka::start_cluster_of;
+use mainstem_tests::kafka::start_cluster_binary;
 use mainstem_tests::mqtt::{Login, Publish, Version};
 use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
@@ -17,7 +17,7 @@ fn is_activated(nodes: &[Server]) -> bool {
 
 /// Sends a publish that the stream `FULL` refuses, and returns when the broker has disconnected the client.
 async fn send_refused(node: &Server, dup: bool) -> Result<()> {
-    let login = Login::new(Version::V3_1_1, "device").keeping();
+    let login = Login::new(Version::V3_1_1, "device").persistent();
     let address = node.address("mqtt")?;
     let mut wire = until("a connection", async || Ok(login.connect(address).await.ok())).await?;
     let publish = Publish {
@@ -26,24 +26,26 @@ async fn send_refused(node: &Server, dup: bool) -> Result<()> {
         ..Publish::new("full", "reading").qos(1)
     };
     wire.send(publish.encode(Version::V3_1_1)).await?;
-    wire.end().await.map(drop)
+    wire.await_close().await.map(drop)
 }
 
 /// Removes the source of `COPY`, empties it, and adds the source again from its second message.
 async fn restart_source(api: &mut Api) -> Result<()> {
     let config =
         |sources| json!({"name": "COPY", "subjects": ["own"], "num_replicas": 3, "sources": sources});
-    api.done("STREAM.UPDATE.COPY", &config(json!([]))).await?;
-    api.done("STREAM.PURGE.COPY", &json!({})).await?;
+    api.call_ok("STREAM.UPDATE.COPY", &config(json!([]))).await?;
+    api.call_ok("STREAM.PURGE.COPY", &json!({})).await?;
     let sources = json!([{"name": "ORIGIN", "opt_start_seq": 2}]);
-    api.done("STREAM.UPDATE.COPY", &config(sources)).await.map(drop)
+    api.call_ok("STREAM.UPDATE.COPY", &config(sources))
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a binary of format 5: make upgrade FROM=fc8c57df"]
 async fn format_6_starts_after_the_last_upgrade() -> Result<()> {
     let new = binaries::broker()?.canonicalize()?;
-    let mut nodes = start_cluster_of(&binaries::previous()?.canonicalize()?)?;
+    let mut nodes = start_cluster_binary(&binaries::previous()?.canonicalize()?)?;
     let mut api = Api::open(&nodes[2]).await?;
     let republish = json!({"src": "in", "dest": "full"});
     for (name, mut config) in [
@@ -88,7 +90,7 @@ async fn format_6_starts_after_the_last_upgrade() -> Result<()> {
     ensure!(stored[0] == stored[2], "resends were stored again: {stored:?}");
 
     let unlimited = json!({"name": "FULL", "subjects": ["full"], "num_replicas": 3});
-    api.done("STREAM.UPDATE.FULL", &unlimited).await?;
+    api.call_ok("STREAM.UPDATE.FULL", &unlimited).await?;
     api.until_state("FULL", |state| state["messages"] == 3)
         .await
         .map(drop)

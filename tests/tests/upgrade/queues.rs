@@ -8,7 +8,7 @@ use mainstem_tests::amqp::{Client, address};
 use mainstem_tests::binaries;
 use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
-use mainstem_tests::stomp::start_cluster_of;
+use mainstem_tests::stomp::start_cluster_binary;
 use serde_json::Value;
 
 use crate::STEPS;
@@ -19,34 +19,34 @@ const BATCH: u64 = 20;
 
 #[tokio::test]
 #[ignore = "needs an older binary: make upgrade"]
-async fn queues_stand_a_rolling_upgrade() -> Result<()> {
+async fn queues_survive_a_rolling_upgrade() -> Result<()> {
     let (previous, new) = (binaries::previous()?, binaries::broker()?);
-    let mut nodes = start_cluster_of(&previous)?;
+    let mut nodes = start_cluster_binary(&previous)?;
     let mut queue = Queue::default();
-    queue.go_on(&nodes).await.context("before")?;
+    queue.exercise(&nodes).await.context("before")?;
     for (node, is_upgrade) in STEPS {
         let program = if is_upgrade { &new } else { &previous };
         println!("n{node} becomes a node of {}", program.display());
         nodes[node].set_program(&std::fs::canonicalize(program)?);
         nodes[node].restart(Signal::TERM)?;
-        queue.go_on(&nodes).await?;
+        queue.exercise(&nodes).await?;
     }
-    queue.take(&nodes[0], queue.published - queue.taken).await
+    queue.consume(&nodes[0], queue.published - queue.consumed).await
 }
 
 #[derive(Debug, Default)]
 struct Queue {
     published: u64,
-    taken: u64,
+    consumed: u64,
 }
 
 impl Queue {
-    async fn go_on(&mut self, nodes: &[Server]) -> Result<()> {
+    async fn exercise(&mut self, nodes: &[Server]) -> Result<()> {
         for (number, node) in nodes.iter().enumerate() {
             self.publish(node).await?;
             let next = &nodes[(number + 1) % nodes.len()];
             self.peek(next).await.context("peeking")?;
-            self.take(next, BATCH / 2).await.context("taking")?;
+            self.consume(next, BATCH / 2).await.context("taking")?;
         }
         Ok(())
     }
@@ -80,25 +80,29 @@ impl Queue {
             );
             let message: Value = serde_json::from_slice(&output.stdout)?;
             let number: u64 = message["payload"].as_str().context("no payload")?.parse()?;
-            Ok((number <= self.taken + 1).then_some(()))
+            Ok((number <= self.consumed + 1).then_some(()))
         })
         .await
     }
 
-    async fn take(&mut self, node: &Server, count: u64) -> Result<()> {
-        let wanted = self.taken + count;
+    async fn consume(&mut self, node: &Server, count: u64) -> Result<()> {
+        let target = self.consumed + count;
         until("messages are acknowledged", async || {
             let mut client = Client::connect(address(node)?).await?;
             client.begin().await?;
             client.consume(QUEUE, 1).await?;
-            while self.taken < wanted {
+            while self.consumed < target {
                 let message = client.delivery().await?;
                 let number: u64 = message.body.parse()?;
                 // A message whose confirm was lost may be stored twice.
-                ensure!(number <= self.taken + 1, "{number} comes after {}", self.taken);
+                ensure!(
+                    number <= self.consumed + 1,
+                    "{number} comes after {}",
+                    self.consumed
+                );
                 client.ack(message.tag, false).await?;
                 client.commit().await?;
-                self.taken = self.taken.max(number);
+                self.consumed = self.consumed.max(number);
             }
             Ok(Some(()))
         })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
-use mainstem_tests::kafka::start_cluster_of;
+use mainstem_tests::kafka::start_cluster_binary;
 use mainstem_tests::protocols::{Endpoint, Kafka, Message, Protocol, retry};
 use mainstem_tests::server::{Server, Signal};
 
@@ -54,7 +54,7 @@ fn format_4_starts_after_the_last_upgrade() -> Result<()> {
         binaries::previous()?.canonicalize()?,
         binaries::broker()?.canonicalize()?,
     );
-    let mut nodes = start_cluster_of(&previous)?;
+    let mut nodes = start_cluster_binary(&previous)?;
     let first = endpoint(&nodes[0])?;
     retry(TIMEOUT, || {
         first
@@ -93,7 +93,7 @@ fn format_4_starts_after_the_last_upgrade() -> Result<()> {
 
     nodes[2].signal(Signal::KILL)?;
     nodes[2].await_exit()?;
-    std::fs::remove_dir_all(nodes[2].folder().join("mainstem-data"))?;
+    std::fs::remove_dir_all(nodes[2].dir().join("mainstem-data"))?;
     nodes[2].set_program(&previous);
     nodes[2].start_again()?;
     retry(TIMEOUT, || logged(&nodes, "uses format version 5: upgrade it"))

@@ -21,19 +21,19 @@ const NAME: &str = "worker";
 const BATCH: usize = 100;
 /// Messages that are not acknowledged within this time are redelivered.
 const ACK_WAIT: Duration = Duration::from_secs(5);
-const ANSWER: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(90);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub struct Worker {
     /// The task ends when the ack floor reaches this sequence.
-    wanted: Arc<AtomicU64>,
-    task: JoinHandle<Result<Taken>>,
+    target_floor: Arc<AtomicU64>,
+    task: JoinHandle<Result<Received>>,
     consumer: PullConsumer,
 }
 
 /// Received messages, by stream sequence.
 #[derive(Debug, Default)]
-struct Taken {
+struct Received {
     all: BTreeSet<u64>,
     confirmed: BTreeSet<u64>,
     floor: u64,
@@ -46,10 +46,10 @@ impl Worker {
             Ok(Some(create(&context, stream).await?))
         })
         .await?;
-        let wanted = Arc::new(AtomicU64::new(u64::MAX));
-        let task = tokio::spawn(work(consumer.clone(), Arc::clone(&wanted)));
+        let target_floor = Arc::new(AtomicU64::new(u64::MAX));
+        let task = tokio::spawn(work(consumer.clone(), Arc::clone(&target_floor)));
         Ok(Self {
-            wanted,
+            target_floor,
             task,
             consumer,
         })
@@ -57,14 +57,14 @@ impl Worker {
 
     /// Waits until all `count` messages are acknowledged, and checks that the consumer info agrees.
     pub async fn finish(self, count: u64) -> Result<()> {
-        self.wanted.store(count, Ordering::Relaxed);
-        let ended = timeout(PATIENCE, self.task).await;
+        self.target_floor.store(count, Ordering::Relaxed);
+        let ended = timeout(FINISH_TIMEOUT, self.task).await;
         let info = self.consumer.get_info().await?;
-        let taken = ended.with_context(|| format!("{count} are not acknowledged: {info:?}"))???;
+        let received = ended.with_context(|| format!("{count} are not acknowledged: {info:?}"))???;
         ensure!(
-            taken.all.len() as u64 == count,
+            received.all.len() as u64 == count,
             "{} of {count} came",
-            taken.all.len()
+            received.all.len()
         );
         let is_done = info.num_pending == 0 && info.num_ack_pending == 0;
         ensure!(is_done && info.ack_floor.stream_sequence == count, "{info:?}");
@@ -83,43 +83,47 @@ async fn create(context: &Context, stream: &str) -> Result<PullConsumer> {
     Ok(stream.create_consumer(config).await?)
 }
 
-async fn work(consumer: PullConsumer, wanted: Arc<AtomicU64>) -> Result<Taken> {
-    let mut taken = Taken::default();
-    while taken.floor < wanted.load(Ordering::Relaxed) {
+async fn work(consumer: PullConsumer, target_floor: Arc<AtomicU64>) -> Result<Received> {
+    let mut received = Received::default();
+    while received.floor < target_floor.load(Ordering::Relaxed) {
         // Ignore transient errors, such as a lost leader; the loop retries.
-        let _ = take(&consumer, &mut taken).await?;
-        if let Ok(Ok(info)) = timeout(ANSWER, consumer.get_info()).await {
-            let (before, now) = (taken.floor, info.ack_floor.stream_sequence);
+        let _ = consume_batch(&consumer, &mut received).await?;
+        if let Ok(Ok(info)) = timeout(RESPONSE_TIMEOUT, consumer.get_info()).await {
+            let (before, now) = (received.floor, info.ack_floor.stream_sequence);
             ensure!(now >= before, "the floor goes from {before} back to {now}");
-            taken.floor = now;
+            received.floor = now;
         }
     }
-    Ok(taken)
+    Ok(received)
 }
 
 /// Fetches and acknowledges one batch. The outer error is an invariant violation; the inner one is a transient failure.
-async fn take(consumer: &PullConsumer, taken: &mut Taken) -> Result<Result<()>> {
-    let fetch = consumer.fetch().max_messages(BATCH).expires(ANSWER).messages();
-    let mut messages = match timeout(ANSWER, fetch).await {
+async fn consume_batch(consumer: &PullConsumer, received: &mut Received) -> Result<Result<()>> {
+    let fetch = consumer
+        .fetch()
+        .max_messages(BATCH)
+        .expires(RESPONSE_TIMEOUT)
+        .messages();
+    let mut messages = match timeout(RESPONSE_TIMEOUT, fetch).await {
         Ok(Ok(messages)) => messages,
         Ok(Err(error)) => return Ok(Err(error.into())),
         Err(error) => return Ok(Err(error.into())),
     };
-    let mut came = Vec::new();
-    while let Ok(Some(Ok(message))) = timeout(ANSWER * 2, messages.next()).await {
+    let mut batch = Vec::new();
+    while let Ok(Some(Ok(message))) = timeout(RESPONSE_TIMEOUT * 2, messages.next()).await {
         let sequence = message.info().map_err(Error::from_boxed)?.stream_sequence;
         ensure!(
-            !taken.confirmed.contains(&sequence),
+            !received.confirmed.contains(&sequence),
             "{sequence} came again after it was confirmed"
         );
-        taken.all.insert(sequence);
-        came.push((sequence, message));
+        received.all.insert(sequence);
+        batch.push((sequence, message));
     }
-    let acknowledge = came.iter().map(async |(sequence, message)| {
+    let acknowledge = batch.iter().map(async |(sequence, message)| {
         let is_confirmed = acknowledge(message).await.is_some();
         is_confirmed.then_some(*sequence)
     });
-    taken
+    received
         .confirmed
         .extend(join_all(acknowledge).await.into_iter().flatten());
     Ok(Ok(()))
@@ -128,6 +132,6 @@ async fn take(consumer: &PullConsumer, taken: &mut Taken) -> Result<Result<()>> 
 /// Acknowledges and waits for confirmation. Avoids the library's `double_ack`, which treats a no-responders reply as success.
 async fn acknowledge(message: &Message) -> Option<()> {
     let (client, reply) = (message.context.client(), message.reply.clone()?);
-    let confirmed = timeout(ANSWER, client.request(reply, "+ACK".into())).await;
+    let confirmed = timeout(RESPONSE_TIMEOUT, client.request(reply, "+ACK".into())).await;
     confirmed.ok()?.ok().map(drop)
 }

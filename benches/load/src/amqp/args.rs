@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 use crate::Target;
 use crate::address::{Address, UrlParser};
-use crate::amqp::{Backlog, Flow, Hold, Kind, Steps, WINDOW};
+use crate::amqp::{Backlog, ConfirmLatency, Flow, IdleQueues, QueueSpec, WINDOW};
 use crate::args::Volume;
 use crate::idle::Idle;
 use crate::job::Job;
@@ -147,12 +147,12 @@ impl Amqp {
                 (broker, Job::Amqp(flow))
             }
             Self::Confirm { size, broker, volume } => {
-                let steps = Steps {
-                    kind: broker.kind(false),
+                let confirm_latency = ConfirmLatency {
+                    spec: broker.queue_spec(false),
                     payload_bytes: size,
                     stop: volume.stop(),
                 };
-                (broker, Job::AmqpSteps(steps))
+                (broker, Job::AmqpConfirmLatency(confirm_latency))
             }
             Self::Connections {
                 connections,
@@ -174,7 +174,7 @@ impl Amqp {
             } => {
                 let backlog = Backlog {
                     messages,
-                    kind: broker.kind(false),
+                    spec: broker.queue_spec(false),
                     payload_bytes: size,
                 };
                 (broker, Job::AmqpBacklog(backlog))
@@ -184,12 +184,12 @@ impl Amqp {
                 broker,
                 duration,
             } => {
-                let hold = Hold {
+                let idle_queues = IdleQueues {
                     queues,
-                    kind: broker.kind(false),
+                    spec: broker.queue_spec(false),
                     duration,
                 };
-                (broker, Job::AmqpQueues(hold))
+                (broker, Job::AmqpIdleQueues(idle_queues))
             }
         }
     }
@@ -200,7 +200,7 @@ impl AmqpMessages {
         Flow {
             queues,
             is_fanout,
-            kind: broker.kind(self.transient),
+            spec: broker.queue_spec(self.transient),
             window: self.window,
             is_auto_ack: self.auto_ack,
             payload_bytes: self.size,
@@ -217,8 +217,8 @@ impl AmqpBroker {
         }
     }
 
-    fn kind(&self, is_transient: bool) -> Kind {
-        Kind {
+    fn queue_spec(&self, is_transient: bool) -> QueueSpec {
+        QueueSpec {
             name: self.name.clone(),
             is_transient,
             queue_type: self.queue_type.clone(),

@@ -6,9 +6,9 @@ use anyhow::Result;
 
 use crate::amqp::client::Client;
 use crate::amqp::send::Sender;
-use crate::amqp::{Flow, Kind, WINDOW};
-use crate::gauge::Gauge;
-use crate::idle::{each, memory};
+use crate::amqp::{Flow, QueueSpec, WINDOW};
+use crate::counters::RunCounters;
+use crate::idle::{growth_per_item, memory};
 use crate::meter::Meter;
 use crate::progress::Progress;
 use crate::publish::Stop;
@@ -21,7 +21,7 @@ use crate::units::thousands;
 #[derive(Clone, Debug)]
 pub struct Backlog {
     pub messages: u64,
-    pub kind: Kind,
+    pub spec: QueueSpec,
     pub payload_bytes: usize,
 }
 
@@ -34,7 +34,7 @@ impl Backlog {
         let flow = Flow {
             queues: 1,
             is_fanout: false,
-            kind: self.kind.clone(),
+            spec: self.spec.clone(),
             window: WINDOW,
             is_auto_ack: false,
             payload_bytes: self.payload_bytes,
@@ -48,7 +48,7 @@ impl Backlog {
     }
 
     fn measure(&self, flow: &Flow, target: &Target, progress: &Progress) -> Result<Report> {
-        let mut sender = Sender::begin(target.address(0), flow, 0)?;
+        let mut sender = Sender::connect(target.address(0), flow, 0)?;
         let mut report = Report {
             work: self.title(),
             payload_bytes: self.payload_bytes,
@@ -57,11 +57,11 @@ impl Backlog {
             ..Report::default()
         };
         progress.begin(&report.work, Some(self.messages));
-        let (before, gauge) = (memory(target)?, Gauge::new(1, u64::MAX));
+        let (before, counters) = (memory(target)?, RunCounters::new(1, u64::MAX));
         let meter = Meter::start(&target.server_pids)?;
         std::thread::scope(|scope| {
-            let publisher = scope.spawn(|| sender.run(flow.stop, &gauge));
-            await_all(vec![publisher], || progress.at(gauge.published()))
+            let publisher = scope.spawn(|| sender.run(flow.stop, &counters));
+            await_all(vec![publisher], || progress.set_position(counters.published()))
         })?;
         meter.stop(Instant::now(), self.messages, &mut report)?;
         report.idle = Some(report::Idle {
@@ -70,7 +70,7 @@ impl Backlog {
             open_seconds: report.seconds,
             resident_bytes_each: before
                 .zip(memory(target)?)
-                .map(|(before, after)| each(before, after, self.messages)),
+                .map(|(before, after)| growth_per_item(before, after, self.messages)),
         });
         Ok(report)
     }

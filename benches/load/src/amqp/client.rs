@@ -11,8 +11,8 @@ use wire_amqp::{
 
 use crate::address::{Address, Login};
 use crate::connection::{INPUT_BYTES, dial};
+use crate::holder::HeldConnection;
 use crate::input::Input;
-use crate::keeper::Held;
 
 /// An authenticated connection with one open channel.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Client {
             response: response.as_bytes(),
             locale: "en_US",
         };
-        client.say(0, start)?;
+        client.send_method(0, start)?;
         client
             .await_method("connection.tune", |method| {
                 matches!(method, Method::ConnectionTune(_))
@@ -83,18 +83,18 @@ impl Client {
     ///
     /// # Errors
     /// The broker refuses, or does not respond.
-    pub fn ask<'a>(
+    pub fn call<'a>(
         &mut self,
         method: impl Into<Method<'a>>,
-        is_answer: impl Fn(&Method<'_>) -> bool,
+        is_response: impl Fn(&Method<'_>) -> bool,
     ) -> Result<()> {
         let method = method.into();
         let name = method.name();
-        self.say(CHANNEL, method)?;
-        self.await_method(&format!("the response to {name}"), is_answer)
+        self.send_method(CHANNEL, method)?;
+        self.await_method(&format!("the response to {name}"), is_response)
     }
 
-    fn say<'a>(&self, channel: u16, method: impl Into<Method<'a>>) -> Result<()> {
+    fn send_method<'a>(&self, channel: u16, method: impl Into<Method<'a>>) -> Result<()> {
         let mut out = Vec::new();
         encode::method(&mut out, channel, method);
         self.write(&out)
@@ -140,7 +140,7 @@ impl Client {
             },
         }
         let mut at = 0;
-        while let Parsed::Frame(frame, len) = parse(&self.input.unused()[at..], MAX_FRAME_BYTES)? {
+        while let Parsed::Frame(frame, len) = parse(&self.input.buffered()[at..], MAX_FRAME_BYTES)? {
             if frame.kind == FrameKind::Method {
                 let method = Method::parse(frame.payload)?;
                 match &method {
@@ -157,8 +157,8 @@ impl Client {
     }
 
     /// Enlarges the receive buffer to reduce the number of reads.
-    pub fn expect_much(&mut self) {
-        self.input.grow(crate::input::LISTEN_BYTES);
+    pub fn grow_input(&mut self) {
+        self.input.grow(crate::input::LARGE_INPUT_BYTES);
     }
 
     /// # Errors
@@ -168,12 +168,12 @@ impl Client {
     }
 }
 
-impl Held for Client {
+impl HeldConnection for Client {
     fn stream(&self) -> &TcpStream {
         &self.stream
     }
 
-    fn answer(&mut self) -> Result<()> {
+    fn on_readable(&mut self) -> Result<()> {
         self.input.discard(&self.stream)
     }
 }

@@ -5,10 +5,10 @@
 pub(crate) mod args;
 mod backlog;
 mod client;
+mod confirm_latency;
+pub(crate) mod consume;
 mod queues;
 mod send;
-mod steps;
-pub(crate) mod take;
 
 use std::time::Instant;
 
@@ -16,13 +16,13 @@ use anyhow::{Context as _, Result, ensure};
 
 pub use self::backlog::Backlog;
 pub use self::client::Client;
-pub use self::queues::{Hold, Kind};
+pub use self::confirm_latency::ConfirmLatency;
+use self::consume::Consumer;
+pub use self::queues::{IdleQueues, QueueSpec};
 use self::send::Sender;
-pub use self::steps::Steps;
-use self::take::Consumer;
 use crate::Target;
-use crate::flowing::Flowing;
-use crate::gauge::Gauge;
+use crate::counters::RunCounters;
+use crate::flow_runner::FlowRunner;
 use crate::progress::Progress;
 use crate::publish::Stop;
 use crate::receive::Tally;
@@ -36,7 +36,7 @@ pub struct Flow {
     pub queues: usize,
     /// If true, one publisher sends to all queues through an exchange; otherwise each queue has its own publisher.
     pub is_fanout: bool,
-    pub kind: Kind,
+    pub spec: QueueSpec,
     /// Maximum unconfirmed messages per publisher; 0 disables confirms.
     pub window: u32,
     /// Consumers use automatic acknowledgement (`no-ack`).
@@ -53,7 +53,7 @@ pub const WINDOW: u32 = 500;
 const MAX_QUEUES: usize = 256;
 const MAX_NAME_BYTES: usize = 200;
 /// Maximum undelivered messages per queue. Publishers pause at this limit, so a backlog cannot build up in the broker.
-const OUTSTANDING: u64 = 20_000;
+const MAX_OUTSTANDING_PER_QUEUE: u64 = 20_000;
 const MAX_OUTSTANDING_BYTES: u64 = 256 << 20;
 
 impl Flow {
@@ -83,25 +83,25 @@ impl Flow {
     }
 
     fn prepare(&self, owner: &mut Client) -> Result<()> {
-        self.kind.declare(owner, 0..self.queues)?;
+        self.spec.declare(owner, 0..self.queues)?;
         match self.is_fanout {
-            true => self.kind.bind_all(owner, self.queues),
+            true => self.spec.bind_all(owner, self.queues),
             false => Ok(()),
         }
     }
 
     fn clear(&self, owner: &mut Client) -> Result<()> {
         if self.is_fanout {
-            self.kind.delete_exchange(owner)?;
+            self.spec.delete_exchange(owner)?;
         }
-        self.kind.delete(owner, 0..self.queues)
+        self.spec.delete(owner, 0..self.queues)
     }
 
     fn consumers(&self, target: &Target) -> Result<Vec<Consumer>> {
         (0..self.queues)
             .map(|index| {
-                let queue = self.kind.queue(index);
-                let consumer = Consumer::begin(target.address(index), &queue, self.is_auto_ack);
+                let queue = self.spec.queue(index);
+                let consumer = Consumer::connect(target.address(index), &queue, self.is_auto_ack);
                 consumer.with_context(|| format!("consumer {} of {}", index + 1, self.queues))
             })
             .collect()
@@ -120,22 +120,23 @@ impl Flow {
         report: &mut Report,
     ) -> Result<()> {
         let mut senders = (0..self.publishers())
-            .map(|index| Sender::begin(target.address(index), self, index))
+            .map(|index| Sender::connect(target.address(index), self, index))
             .collect::<Result<Vec<_>>>()?;
-        let gauge = &Gauge::new(self.fan(), self.outstanding());
-        let flowing = Flowing {
+        let counters = &RunCounters::new(self.fanout(), self.max_outstanding());
+        let runner = FlowRunner {
             target,
             progress,
-            gauge,
+            counters,
         };
-        let send = |sender: &mut Sender| sender.run(self.stop, gauge);
-        let (meter, published, received) =
-            flowing.run(&mut senders, consumers, send, |some| take::receive(some, gauge))?;
-        let counts = received.iter().flat_map(|received| &received.each);
+        let send = |sender: &mut Sender| sender.run(self.stop, counters);
+        let (meter, published, received) = runner.run(&mut senders, consumers, send, |some| {
+            consume::receive(some, counters)
+        })?;
+        let counts = received.iter().flat_map(|received| &received.counts);
         let tally = counts
             .enumerate()
-            .map(|(queue, &count)| Tally::of(count, 1, published[queue % published.len()]))
-            .fold(Tally::default(), Tally::and);
+            .map(|(queue, &count)| Tally::from_bytes(count, 1, published[queue % published.len()]))
+            .fold(Tally::default(), Tally::merge);
         report.published = published.iter().sum();
         (report.lost, report.surplus) = (tally.lost, tally.surplus);
         let last_at = received.iter().map(|received| received.last_at).max();
@@ -151,7 +152,7 @@ impl Flow {
             (false, 1) => ("1 queue".to_owned(), self.payload_bytes),
             (false, _) => (format!("{queues} queues"), self.payload_bytes),
         };
-        let kept = match self.kind.is_transient {
+        let durability = match self.spec.is_transient {
             true => "transient",
             false => "persistent",
         };
@@ -160,33 +161,35 @@ impl Flow {
             window => format!("{window} in flight"),
         };
         let acks = if self.is_auto_ack { ", no acks" } else { "" };
-        format!("{shape}, {size} B, {kept}, {confirms}{acks}")
+        format!("{shape}, {size} B, {durability}, {confirms}{acks}")
     }
 
     fn check(&self) -> Result<()> {
         ensure!(self.queues > 0, "at least one queue is required");
         ensure!(self.queues <= MAX_QUEUES, "more than {MAX_QUEUES} queues");
         ensure!(
-            self.kind.name.len() <= MAX_NAME_BYTES,
+            self.spec.name.len() <= MAX_NAME_BYTES,
             "the name has more than {MAX_NAME_BYTES} bytes"
         );
         Ok(())
     }
 
     /// Deliveries per published message.
-    fn fan(&self) -> u64 {
+    fn fanout(&self) -> u64 {
         if self.is_fanout { self.queues as u64 } else { 1 }
     }
 
     /// Maximum outstanding deliveries over all queues.
-    fn outstanding(&self) -> u64 {
+    fn max_outstanding(&self) -> u64 {
         let fitting = MAX_OUTSTANDING_BYTES / self.payload_bytes.max(64) as u64;
-        (OUTSTANDING * self.queues as u64).min(fitting).max(self.fan())
+        (MAX_OUTSTANDING_PER_QUEUE * self.queues as u64)
+            .min(fitting)
+            .max(self.fanout())
     }
 
     fn total(&self) -> Option<u64> {
         match self.stop {
-            Stop::AfterMessages(each) => Some(each * self.publishers() as u64 * self.fan()),
+            Stop::AfterMessages(each) => Some(each * self.publishers() as u64 * self.fanout()),
             Stop::After(_) => None,
         }
     }
@@ -197,9 +200,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_outstanding_has_a_bound() {
+    fn outstanding_deliveries_are_bounded() {
         let outstanding = |queues, is_fanout, payload_bytes| {
-            let kind = Kind {
+            let spec = QueueSpec {
                 name: "b".to_owned(),
                 is_transient: false,
                 queue_type: None,
@@ -207,15 +210,15 @@ mod tests {
             Flow {
                 queues,
                 is_fanout,
-                kind,
+                spec,
                 window: WINDOW,
                 is_auto_ack: false,
                 payload_bytes,
                 stop: Stop::AfterMessages(1),
             }
-            .outstanding()
+            .max_outstanding()
         };
-        assert_eq!(outstanding(1, false, 16), OUTSTANDING);
+        assert_eq!(outstanding(1, false, 16), MAX_OUTSTANDING_PER_QUEUE);
         assert_eq!(outstanding(100, true, 1024), MAX_OUTSTANDING_BYTES / 1024);
         // The limit always admits the deliveries of one message.
         assert_eq!(outstanding(100, true, 1 << 30), 100);

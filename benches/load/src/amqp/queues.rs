@@ -9,9 +9,9 @@ use wire_amqp::{
 };
 
 use crate::amqp::client::{CHANNEL, Client};
-use crate::idle::{each, memory};
+use crate::idle::{growth_per_item, memory};
 use crate::meter::Meter;
-use crate::poll::nap_until;
+use crate::poll::sleep_until;
 use crate::progress::Progress;
 use crate::report::{self, Report, Unit};
 use crate::target::Target;
@@ -20,7 +20,7 @@ use crate::units::thousands;
 
 /// Settings shared by all queues of a run.
 #[derive(Clone, Debug)]
-pub struct Kind {
+pub struct QueueSpec {
     /// Prefix of the queue names.
     pub name: String,
     /// Non-durable queues with non-persistent messages.
@@ -30,11 +30,11 @@ pub struct Kind {
 }
 
 /// Number of requests pipelined on one connection.
-const AT_A_TIME: usize = 256;
+const PIPELINE_DEPTH: usize = 256;
 /// Number of connections that declare queues in parallel.
 const CONNECTIONS: usize = 8;
 
-impl Kind {
+impl QueueSpec {
     #[must_use]
     pub fn queue(&self, index: usize) -> String {
         // Fixed-width names give all messages the same size.
@@ -98,15 +98,15 @@ impl Kind {
         client: &mut Client,
         numbers: Range<usize>,
         write: impl Fn(&mut Vec<u8>, &str),
-        is_answer: impl Fn(&Method<'_>) -> bool,
+        is_response: impl Fn(&Method<'_>) -> bool,
     ) -> Result<()> {
         let end = numbers.end;
-        for first in numbers.step_by(AT_A_TIME) {
-            let last = end.min(first + AT_A_TIME);
+        for first in numbers.step_by(PIPELINE_DEPTH) {
+            let last = end.min(first + PIPELINE_DEPTH);
             let mut out = Vec::new();
             (first..last).for_each(|index| write(&mut out, &self.queue(index)));
             client.write(&out)?;
-            client.await_methods("queues", last - first, &is_answer)?;
+            client.await_methods("queues", last - first, &is_response)?;
         }
         Ok(())
     }
@@ -128,7 +128,7 @@ impl Kind {
             no_wait: false,
             arguments: Table::default(),
         };
-        client.ask(declare, |method| matches!(method, Method::ExchangeDeclareOk(_)))?;
+        client.call(declare, |method| matches!(method, Method::ExchangeDeclareOk(_)))?;
         self.bind(client, queues, exchange, "")
     }
 
@@ -164,20 +164,20 @@ impl Kind {
             if_unused: false,
             no_wait: false,
         };
-        client.ask(delete, |method| matches!(method, Method::ExchangeDeleteOk(_)))
+        client.call(delete, |method| matches!(method, Method::ExchangeDeleteOk(_)))
     }
 }
 
 /// Measures the broker resources that idle queues use.
 #[derive(Clone, Debug)]
-pub struct Hold {
+pub struct IdleQueues {
     pub queues: usize,
-    pub kind: Kind,
+    pub spec: QueueSpec,
     /// Time to wait once all queues exist. The broker's memory is sampled at the end.
     pub duration: Duration,
 }
 
-impl Hold {
+impl IdleQueues {
     /// Runs the benchmark once.
     ///
     /// # Errors
@@ -189,11 +189,11 @@ impl Hold {
         let before = memory(target)?;
         progress.begin(&self.title(), None);
         let started = Instant::now();
-        let made = self.in_parallel(target, Kind::declare);
+        let declared = self.in_parallel(target, QueueSpec::declare);
         let open_seconds = started.elapsed().as_secs_f64();
-        let held = made.and_then(|()| {
+        let held = declared.and_then(|()| {
             let meter = Meter::start(&target.server_pids)?;
-            nap_until(meter.started + self.duration);
+            sleep_until(meter.started + self.duration);
             let mut report = Report {
                 work: self.title(),
                 unit: Unit::Queue,
@@ -207,11 +207,11 @@ impl Hold {
                 open_seconds,
                 resident_bytes_each: before
                     .zip(memory(target)?)
-                    .map(|(before, after)| each(before, after, queues)),
+                    .map(|(before, after)| growth_per_item(before, after, queues)),
             });
             Ok(report)
         });
-        let deleted = self.in_parallel(target, Kind::delete);
+        let deleted = self.in_parallel(target, QueueSpec::delete);
         held.and_then(|report| deleted.map(|()| report))
     }
 
@@ -219,17 +219,17 @@ impl Hold {
     fn in_parallel(
         &self,
         target: &Target,
-        work: fn(&Kind, &mut Client, Range<usize>) -> Result<()>,
+        work: fn(&QueueSpec, &mut Client, Range<usize>) -> Result<()>,
     ) -> Result<()> {
-        let each = self.queues.div_ceil(CONNECTIONS);
+        let per_connection = self.queues.div_ceil(CONNECTIONS);
         std::thread::scope(|scope| {
             let threads: Vec<_> = (0..self.queues)
-                .step_by(each)
+                .step_by(per_connection)
                 .enumerate()
                 .map(|(index, first)| {
-                    let last = self.queues.min(first + each);
+                    let last = self.queues.min(first + per_connection);
                     scope.spawn(move || {
-                        work(&self.kind, &mut Client::open(target.address(index))?, first..last)
+                        work(&self.spec, &mut Client::open(target.address(index))?, first..last)
                     })
                 })
                 .collect();

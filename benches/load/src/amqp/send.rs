@@ -8,11 +8,11 @@ use wire_amqp::{BasicPublish, ConfirmSelect, Method, Properties, ShortBytes, enc
 
 use crate::address::Address;
 use crate::amqp::client::{CHANNEL, Client, MAX_FRAME_BYTES};
-use crate::amqp::{Flow, Kind};
+use crate::amqp::{Flow, QueueSpec};
 use crate::batch::MAX_BATCH_BYTES;
-use crate::gauge::Gauge;
-use crate::mqtt::rest::Rest;
-use crate::poll::nap;
+use crate::counters::RunCounters;
+use crate::mqtt::poll_delay::AckPollDelay;
+use crate::poll::sleep;
 use crate::publish::Stop;
 
 /// A client that publishes the same message repeatedly.
@@ -31,22 +31,23 @@ pub struct Sender {
 impl Sender {
     /// # Errors
     /// The broker cannot be reached, or refuses.
-    pub fn begin(address: &Address, flow: &Flow, index: usize) -> Result<Self> {
+    pub fn connect(address: &Address, flow: &Flow, index: usize) -> Result<Self> {
         let mut client = Client::open(address)?;
         if flow.window > 0 {
             confirm(&mut client)?;
         }
         let (exchange, key) = match flow.is_fanout {
-            true => (flow.kind.exchange(), String::new()),
-            false => (String::new(), flow.kind.queue(index)),
+            true => (flow.spec.exchange(), String::new()),
+            false => (String::new(), flow.spec.queue(index)),
         };
-        let message = message(&flow.kind, &exchange, &key, flow.payload_bytes);
-        let most = match flow.window {
-            0 => flow.outstanding() / flow.fan(),
+        let message = message(&flow.spec, &exchange, &key, flow.payload_bytes);
+        let max_in_flight = match flow.window {
+            0 => flow.max_outstanding() / flow.fanout(),
             window => window.into(),
         };
         // Write only part of the window at once, so that several batches are in flight.
-        let count = usize::try_from(most / BATCHES)?.clamp(1, (MAX_BATCH_BYTES / message.len()).max(1));
+        let count = usize::try_from(max_in_flight / BATCHES_PER_WINDOW)?
+            .clamp(1, (MAX_BATCH_BYTES / message.len()).max(1));
         Ok(Self {
             client,
             message_len: message.len(),
@@ -62,34 +63,34 @@ impl Sender {
     ///
     /// # Errors
     /// The broker closes the connection, rejects a message, or stops confirming or delivering.
-    pub fn run(&mut self, stop: Stop, gauge: &Gauge) -> Result<u64> {
+    pub fn run(&mut self, stop: Stop, counters: &RunCounters) -> Result<u64> {
         let (limit, time) = match stop {
             Stop::AfterMessages(limit) => (limit, Duration::MAX),
             Stop::After(time) => (u64::MAX, time),
         };
         let started = Instant::now();
-        let mut rest = Rest::among(1);
-        while !gauge.is_aborted() {
+        let mut delay = AckPollDelay::for_sockets(1);
+        while !counters.is_aborted() {
             let is_over = self.sent >= limit || started.elapsed() >= time;
-            let has_room = !is_over && !gauge.is_full() && self.room() > 0;
-            if has_room {
-                gauge.add_published(self.publish(limit).context("publishing")?);
+            let can_publish = !is_over && !counters.is_full() && self.free_window() > 0;
+            if can_publish {
+                counters.add_published(self.publish(limit).context("publishing")?);
             }
             match self.unconfirmed.count {
                 0 if is_over => break,
-                0 => gauge.await_room()?,
-                _ if has_room && self.room() > 0 => {}
+                0 => counters.await_capacity()?,
+                _ if can_publish && self.free_window() > 0 => {}
                 before => {
-                    nap(rest.time);
+                    sleep(delay.time);
                     self.read().context("publishing")?;
-                    rest.adapt(before - self.unconfirmed.count, 1, self.window);
+                    delay.adapt(before - self.unconfirmed.count, 1, self.window);
                 }
             }
         }
         Ok(self.sent)
     }
 
-    fn room(&self) -> u64 {
+    fn free_window(&self) -> u64 {
         match self.window {
             0 => u64::MAX,
             window => window - self.unconfirmed.count,
@@ -98,8 +99,8 @@ impl Sender {
 
     /// Writes one batch and returns its number of messages.
     fn publish(&mut self, limit: u64) -> Result<u64> {
-        let of_batch = (self.batch.len() / self.message_len) as u64;
-        let count = of_batch.min(limit - self.sent).min(self.room());
+        let batch_messages = (self.batch.len() / self.message_len) as u64;
+        let count = batch_messages.min(limit - self.sent).min(self.free_window());
         self.client
             .write(&self.batch[..usize::try_from(count)? * self.message_len])?;
         self.sent += count;
@@ -121,17 +122,17 @@ impl Sender {
 }
 
 /// Minimum number of writes that a full window is split into.
-const BATCHES: u64 = 4;
+const BATCHES_PER_WINDOW: u64 = 4;
 
 /// Enables publisher confirms on the channel.
 pub fn confirm(client: &mut Client) -> Result<()> {
-    client.ask(ConfirmSelect { no_wait: false }, |method| {
+    client.call(ConfirmSelect { no_wait: false }, |method| {
         matches!(method, Method::ConfirmSelectOk(_))
     })
 }
 
 /// Encodes all frames of a message.
-pub fn message(kind: &Kind, exchange: &str, key: &str, payload_bytes: usize) -> Vec<u8> {
+pub fn message(spec: &QueueSpec, exchange: &str, key: &str, payload_bytes: usize) -> Vec<u8> {
     const PERSISTENT: u8 = 2;
     const TRANSIENT: u8 = 1;
     let publish = BasicPublish {
@@ -142,7 +143,7 @@ pub fn message(kind: &Kind, exchange: &str, key: &str, payload_bytes: usize) -> 
         immediate: false,
     };
     let mut properties = Vec::new();
-    let delivery_mode = if kind.is_transient { TRANSIENT } else { PERSISTENT };
+    let delivery_mode = if spec.is_transient { TRANSIENT } else { PERSISTENT };
     encode::properties(
         &mut properties,
         &Properties {
@@ -182,14 +183,14 @@ impl Unconfirmed {
         let known = self.confirmed.len() as u64;
         let is_known = tag > self.first && tag - self.first <= known;
         ensure!(is_known, "the broker confirmed unknown delivery tag {tag}");
-        let place = usize::try_from(tag - self.first)? - 1;
+        let index = usize::try_from(tag - self.first)? - 1;
         if is_multiple {
-            let missing = self.confirmed.drain(..=place).filter(|confirmed| !confirmed);
+            let missing = self.confirmed.drain(..=index).filter(|confirmed| !confirmed);
             self.count -= missing.count() as u64;
             self.first = tag;
         } else {
-            ensure!(!self.confirmed[place], "the broker confirms message {tag} twice");
-            self.confirmed[place] = true;
+            ensure!(!self.confirmed[index], "the broker confirms message {tag} twice");
+            self.confirmed[index] = true;
             self.count -= 1;
         }
         while self.confirmed.front() == Some(&true) {
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_asked_for_is_noticed() {
+    fn unknown_and_duplicate_confirms_are_errors() {
         let mut unconfirmed = Unconfirmed::default();
         unconfirmed.expect(2);
         assert!(unconfirmed.confirm(0, false).is_err());

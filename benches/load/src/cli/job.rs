@@ -2,17 +2,17 @@
 
 use anyhow::{Result, bail};
 
-use crate::args::{Common, Kept, Load, Mqtt, MqttBroker, Volume, Work};
+use crate::args::{Common, Load, Mqtt, MqttBroker, StorageArgs, Volume, Work};
 use crate::flow::{Flow, Subjects};
 use crate::idle::Idle;
 use crate::job::Job;
-use crate::latency::Steady;
+use crate::latency::FixedRateLatency;
 use crate::listen::Listen;
 use crate::protocol::Protocol;
 use crate::publish::Stop;
 use crate::request::Requests;
-use crate::stored::{self, Drive, Stored};
-use crate::units::Sides;
+use crate::stored::{self, Pacing, Stored};
+use crate::units::ClientCounts;
 use crate::{Background, Target, mqtt};
 
 impl Work {
@@ -32,7 +32,7 @@ impl Work {
             }
             Self::Pubsub {
                 sides:
-                    Sides {
+                    ClientCounts {
                         from: publishers,
                         to: subscribers,
                     },
@@ -66,7 +66,7 @@ impl Work {
             }
             Self::Queue {
                 sides:
-                    Sides {
+                    ClientCounts {
                         from: publishers,
                         to: subscribers,
                     },
@@ -125,7 +125,7 @@ impl Work {
                 common,
                 volume,
             } => {
-                let steady = Steady {
+                let latency = FixedRateLatency {
                     publishers: sides.from,
                     subscribers: sides.to,
                     subject: common.subject.clone(),
@@ -134,7 +134,7 @@ impl Work {
                     stop: volume.stop(),
                     background: common.background(),
                 };
-                (common, Job::Steady(steady))
+                (common, Job::Latency(latency))
             }
             Self::Idle {
                 connections,
@@ -160,16 +160,16 @@ impl Work {
                 subjects,
                 limits,
                 common,
-                kept,
+                storage,
             } => {
                 let work = stored::Work::Publish {
                     publishers,
-                    drive: rate.map_or(Drive::Outstanding(outstanding), Drive::Rate),
+                    pacing: rate.map_or(Pacing::Outstanding(outstanding), Pacing::Rate),
                     streams,
                     subjects,
                     limits,
                 };
-                (common, kept.job(work))
+                (common, storage.job(work))
             }
             Self::Put {
                 clients,
@@ -177,7 +177,7 @@ impl Work {
                 keys,
                 random,
                 common,
-                kept,
+                storage,
             } => {
                 let work = stored::Work::Put {
                     clients,
@@ -185,35 +185,37 @@ impl Work {
                     keys,
                     at_random: random,
                 };
-                (common, kept.job(work))
+                (common, storage.job(work))
             }
             Self::Get {
                 clients,
                 keys,
                 common,
-                kept,
-            } => (common, kept.job(stored::Work::Get { clients, keys })),
-            Self::Replay { stored, common, kept } => {
-                (common, kept.job(stored::Work::Replay { messages: stored }))
-            }
+                storage,
+            } => (common, storage.job(stored::Work::Get { clients, keys })),
+            Self::Replay {
+                stored,
+                common,
+                storage,
+            } => (common, storage.job(stored::Work::Replay { messages: stored })),
             Self::Pull {
                 clients,
                 stored,
                 common,
-                kept,
+                storage,
             } => {
                 let work = stored::Work::Pull {
                     clients,
                     messages: stored,
                 };
-                (common, kept.job(work))
+                (common, storage.job(work))
             }
             Self::Streams {
                 streams,
                 common,
-                kept,
-            } => (common, kept.job(stored::Work::Hold { streams })),
-            Self::KillLeader { common, kept } => (common, kept.job(stored::Work::KillLeader)),
+                storage,
+            } => (common, storage.job(stored::Work::Hold { streams })),
+            Self::KillLeader { common, storage } => (common, storage.job(stored::Work::KillLeader)),
             Self::Compare(_) | Self::Mqtt { .. } | Self::Amqp { .. } | Self::Kafka { .. } => {
                 bail!("not a single NATS benchmark")
             }
@@ -245,7 +247,7 @@ impl Mqtt {
                 };
                 let queue = into_queue.map(mqtt::Destination::Queue);
                 match queue.or(into_topic.map(mqtt::Destination::Topic)) {
-                    Some(destination) => (broker, Job::MqttCross(mqtt::Cross { flow, destination })),
+                    Some(destination) => (broker, Job::MqttCross(mqtt::CrossProtocol { flow, destination })),
                     None => (broker, Job::Mqtt(flow)),
                 }
             }
@@ -296,7 +298,7 @@ fn flow(common: &Common, load: &Load) -> Flow {
     }
 }
 
-impl Kept {
+impl StorageArgs {
     fn job(&self, work: stored::Work) -> Job {
         Job::Stored(Stored {
             work,

@@ -35,7 +35,7 @@ fn the_command_is_consistent() {
 }
 
 #[test]
-fn kinds_of_flow() {
+fn flow_titles() {
     check_flow("pub --size 16", "1 publishing, 16 B");
     check_flow("pubsub", "1:1, 128 B");
     check_flow("pubsub 8:8 --size 1KiB", "8:8, 1024 B");
@@ -53,7 +53,7 @@ fn kinds_of_flow() {
 }
 
 #[test]
-fn kinds_of_stored_work() {
+fn stream_benchmark_titles() {
     for (line, expected) in [
         ("store", "1 publishing, 500 in flight, 128 B"),
         (
@@ -95,7 +95,7 @@ fn kinds_of_stored_work() {
 }
 
 #[test]
-fn the_end_is_a_count_or_a_time() {
+fn stop_condition_is_a_count_or_a_duration() {
     for (line, expected) in [
         ("request", Stop::After(Duration::from_secs(3))),
         (
@@ -126,7 +126,7 @@ fn the_broker_is_named_by_urls_and_pids() {
 }
 
 #[test]
-fn kinds_of_work_in_mqtt() {
+fn mqtt_arguments_and_titles() {
     let split = |line: &str| {
         let words = ["bench", "mqtt"].into_iter().chain(line.split(' '));
         match Program::try_parse_from(words)?.args.work {

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 use crate::Target;
 use crate::address::{Address, Login};
 use crate::compare::cluster;
-use crate::compare::node::{Folder, Node};
+use crate::compare::node::{Node, TempDataDir};
 use crate::protocol::Protocol;
 
 /// The command and settings to start a broker.
@@ -26,17 +26,17 @@ pub struct Broker {
 
 /// The running processes of a broker.
 #[derive(Debug)]
-pub struct Running {
+pub struct RunningBroker {
     nodes: Vec<Node>,
 }
 
 /// Time allowed for a node to start or stop.
-pub const PATIENCE: Duration = Duration::from_secs(90);
-pub const STEP: Duration = Duration::from_millis(10);
+pub const START_STOP_TIMEOUT: Duration = Duration::from_secs(90);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Command placeholder for an empty data directory.
-const FOLDER: &str = "{dir}";
+const DIR_PLACEHOLDER: &str = "{dir}";
 /// Command placeholder for the port to listen on.
-const PORT: &str = "{port}";
+const PORT_PLACEHOLDER: &str = "{port}";
 
 impl Broker {
     /// `command` is split at whitespace.
@@ -68,7 +68,7 @@ impl Broker {
 
     /// Sets the client protocol; the default is NATS.
     #[must_use]
-    pub fn speaking(self, protocol: Protocol) -> Self {
+    pub fn with_protocol(self, protocol: Protocol) -> Self {
         Self { protocol, ..self }
     }
 
@@ -82,7 +82,7 @@ impl Broker {
     ///
     /// # Errors
     /// The broker does not start.
-    pub fn start(&self) -> Result<Running> {
+    pub fn start(&self) -> Result<RunningBroker> {
         let count = self.cluster.unwrap_or(1);
         let ports = free_ports(count * 2)?;
         let (ports, cluster_ports) = ports.split_at(count);
@@ -95,7 +95,7 @@ impl Broker {
             .enumerate()
             .map(|(index, &port)| self.spawn(port, &flags(index)))
             .collect();
-        let mut running = Running { nodes: nodes? };
+        let mut running = RunningBroker { nodes: nodes? };
         running
             .await_ready(self.protocol)
             .with_context(|| format!("{:?} failed to start", self.words.join(" ")))?;
@@ -108,23 +108,23 @@ impl Broker {
         } else {
             Stdio::null()
         };
-        let needs_folder = self.words.iter().any(|word| word.contains(FOLDER));
-        let folder = needs_folder.then(Folder::create).transpose()?;
+        let needs_dir = self.words.iter().any(|word| word.contains(DIR_PLACEHOLDER));
+        let dir = needs_dir.then(TempDataDir::create).transpose()?;
         let port = number.to_string();
-        let words = self.words.iter().map(|word| match &folder {
-            Some(Folder(path)) => word.replace(FOLDER, &path.to_string_lossy()),
+        let words = self.words.iter().map(|word| match &dir {
+            Some(TempDataDir(path)) => word.replace(DIR_PLACEHOLDER, &path.to_string_lossy()),
             None => word.clone(),
         });
-        let words = words.map(|word| word.replace(PORT, &port));
-        let has_port = self.words.iter().any(|word| word.contains(PORT));
-        let place: &[&str] = if has_port {
+        let words = words.map(|word| word.replace(PORT_PLACEHOLDER, &port));
+        let has_port = self.words.iter().any(|word| word.contains(PORT_PLACEHOLDER));
+        let listen_args: &[&str] = if has_port {
             &[]
         } else {
             &["-a", "127.0.0.1", "-p", &port]
         };
         let child = Command::new(&self.words[0])
             .args(words.skip(1))
-            .args(place)
+            .args(listen_args)
             .args(flags)
             .stdin(Stdio::null())
             // Standard output is reserved for the result table.
@@ -137,11 +137,11 @@ impl Broker {
             port: number,
             login: Login::None,
         };
-        Ok(Node::new(child, address, folder))
+        Ok(Node::new(child, address, dir))
     }
 }
 
-impl Running {
+impl RunningBroker {
     pub fn target(&self) -> Target {
         Target {
             addresses: self.nodes.iter().map(|node| node.address.clone()).collect(),
@@ -152,7 +152,7 @@ impl Running {
     fn await_ready(&mut self, protocol: Protocol) -> Result<()> {
         self.nodes
             .iter_mut()
-            .try_for_each(|node| node.await_greeting(protocol))?;
+            .try_for_each(|node| node.await_handshake(protocol))?;
         match self.nodes.len() {
             1 => Ok(()),
             _ => cluster::await_ready(&self.target()),
@@ -167,7 +167,7 @@ impl Running {
         self.nodes.iter_mut().try_for_each(Node::terminate)?;
         self.nodes
             .iter_mut()
-            .try_for_each(|node| node.await_end().map(|_| ()))
+            .try_for_each(|node| node.await_exit().map(|_| ()))
     }
 }
 
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broker_is_called_as_its_program() {
+    fn name_defaults_to_the_program_name() {
         let name = |command, name| Broker::new(Some(command), name, false).unwrap().name;
         assert_eq!(name("bin/mainstem nats-server --x", None), "mainstem");
         assert_eq!(name("nats-server", Some("theirs")), "theirs");
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_start_is_named() {
+    fn start_errors_name_the_command() {
         let error = Broker::new(Some("true"), None, false)
             .unwrap()
             .start()

@@ -6,16 +6,16 @@ use anyhow::{Context as _, Result};
 use serde_json::json;
 
 use crate::Target;
-use crate::compare::broker::PATIENCE;
-use crate::poll::nap;
+use crate::compare::broker::START_STOP_TIMEOUT;
+use crate::poll::sleep;
 use crate::routes;
 use crate::stored::api::Api;
 
 /// Maximum number of replicas of a stream.
 const MAX_REPLICAS: usize = 5;
 /// Timeout of each API request in a readiness check.
-const TRY: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(200);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns the nats-server flags that make node `index` a member of the cluster whose route ports are `ports`.
 pub fn flags(index: usize, ports: &[u16]) -> Vec<String> {
@@ -40,12 +40,12 @@ pub fn flags(index: usize, ports: &[u16]) -> Vec<String> {
 /// The cluster is not ready in time.
 pub fn await_ready(target: &Target) -> Result<()> {
     routes::await_all(target)?;
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + START_STOP_TIMEOUT;
     while let Err(error) = try_stream(target) {
         if Instant::now() > until {
             return Err(error.context("cannot create a stream replicated to all nodes"));
         }
-        nap(PAUSE);
+        sleep(RETRY_DELAY);
     }
     Ok(())
 }
@@ -54,7 +54,7 @@ pub fn await_ready(target: &Target) -> Result<()> {
 fn try_stream(target: &Target) -> Result<()> {
     const NAME: &str = "bench-ready";
     let mut api = Api::connect(target.address(0))?;
-    api.limit(TRY)?;
+    api.set_timeout(REQUEST_TIMEOUT)?;
     let config = json!({
         "name": NAME, "subjects": [NAME], "storage": "file", "retention": "limits", "discard": "old",
         "max_age": 0, "max_msgs": -1, "max_bytes": -1, "num_replicas": target.addresses.len().min(MAX_REPLICAS),
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_listens_on_its_own_port_and_knows_all() {
+    fn flags_have_own_cluster_port_and_routes_to_all_nodes() {
         assert_eq!(
             flags(1, &[7, 8, 9]).join(" "),
             "--name n2 --cluster_name bench --cluster nats://127.0.0.1:8 \

@@ -29,7 +29,7 @@ pub fn tables() -> [(&'static str, &'static [Column]); 7] {
 const SPEED: [Column; 3] = [
     Column {
         title: "per second",
-        read: |report| report.is_about_speed().then_some(report.per_second),
+        read: |report| report.measures_throughput().then_some(report.per_second),
         write: rate,
         has_ratio: true,
     },
@@ -72,8 +72,8 @@ const DISK: [Column; 1] = [Column {
     title: "bytes written per payload byte",
     read: |report| {
         let each = report.broker.as_ref()?.written_bytes_each?;
-        let is_kept = report.unit == Unit::Message && each > 0.0;
-        is_kept.then(|| each / report.payload_bytes.max(1) as f64)
+        let is_stored = report.unit == Unit::Message && each > 0.0;
+        is_stored.then(|| each / report.payload_bytes.max(1) as f64)
     },
     write: |ratio| format!("{ratio:.2}"),
     has_ratio: true,
@@ -118,7 +118,7 @@ const STREAMS: [Column; 3] = [
     },
     Column {
         title: "CPU per node",
-        read: |report| Some(report.broker.as_ref()?.cpu_percent_a_node()),
+        read: |report| Some(report.broker.as_ref()?.cpu_percent_per_node()),
         write: |percent| format!("{percent:.1}%"),
         has_ratio: true,
     },
@@ -127,7 +127,7 @@ const STREAMS: [Column; 3] = [
 
 const RESIDENT: Column = Column {
     title: "resident per node",
-    read: |report| Some(report.broker.as_ref()?.resident_bytes_a_node()),
+    read: |report| Some(report.broker.as_ref()?.resident_bytes_per_node()),
     write: |bytes| format!("{:.1} MiB", bytes / 1_048_576.0),
     has_ratio: true,
 };

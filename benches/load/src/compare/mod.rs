@@ -85,12 +85,12 @@ pub struct Args {
 pub struct Comparison {
     /// Broker labels.
     pub names: Vec<String>,
-    pub rows: Vec<Outcome>,
+    pub rows: Vec<RowResult>,
 }
 
 /// The results of one row, per broker.
 #[derive(Debug, Serialize)]
-pub struct Outcome {
+pub struct RowResult {
     pub row: &'static str,
     pub work: String,
     pub brokers: Vec<Runs>,
@@ -127,7 +127,7 @@ pub fn run(args: &Args) -> Result<()> {
     let rows = select(rows, &args.rows)?;
     let brokers = args.brokers()?;
     let progress = Progress::on_terminal();
-    let outcomes: Result<Vec<Outcome>> = rows
+    let outcomes: Result<Vec<RowResult>> = rows
         .iter()
         .map(|row| compare_row(row, &brokers, args, &progress))
         .collect();
@@ -161,7 +161,7 @@ impl Args {
             .map(|(command, name)| {
                 let (command, name) = (command.map(String::as_str), name.map(String::as_str));
                 let broker = Broker::new(command, name, self.broker_output)?;
-                Ok(broker.speaking(protocol).clustered(self.cluster))
+                Ok(broker.with_protocol(protocol).clustered(self.cluster))
             })
             .collect()
     }
@@ -189,8 +189,8 @@ fn select(all: Vec<Row>, wanted: &[String]) -> Result<Vec<Row>> {
         .collect())
 }
 
-fn compare_row(row: &Row, brokers: &[Broker], args: &Args, progress: &Progress) -> Result<Outcome> {
-    let mut outcome = Outcome {
+fn compare_row(row: &Row, brokers: &[Broker], args: &Args, progress: &Progress) -> Result<RowResult> {
+    let mut outcome = RowResult {
         row: row.name,
         work: row.title(),
         brokers: brokers.iter().map(|_| Runs::default()).collect(),

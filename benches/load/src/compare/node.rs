@@ -10,8 +10,8 @@ use anyhow::{Context as _, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::address::Address;
-use crate::compare::broker::{PATIENCE, STEP};
-use crate::poll::nap;
+use crate::compare::broker::{POLL_INTERVAL, START_STOP_TIMEOUT};
+use crate::poll::sleep;
 use crate::protocol::Protocol;
 
 /// A broker process, killed on drop.
@@ -20,14 +20,14 @@ pub struct Node {
     pub child: Child,
     pub address: Address,
     /// The node's data directory, removed on drop.
-    _folder: Option<Folder>,
+    _data_dir: Option<TempDataDir>,
 }
 
 /// A temporary directory, removed with its contents on drop.
 #[derive(Debug)]
-pub struct Folder(pub PathBuf);
+pub struct TempDataDir(pub PathBuf);
 
-impl Folder {
+impl TempDataDir {
     /// # Errors
     /// The directory cannot be created.
     pub fn create() -> Result<Self> {
@@ -39,7 +39,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDataDir {
     fn drop(&mut self) {
         // Ignore failures: leftovers are in the system's temporary directory, under a recognizable name.
         let _ = fs::remove_dir_all(&self.0);
@@ -47,26 +47,26 @@ impl Drop for Folder {
 }
 
 impl Node {
-    pub fn new(child: Child, address: Address, folder: Option<Folder>) -> Self {
+    pub fn new(child: Child, address: Address, data_dir: Option<TempDataDir>) -> Self {
         Self {
             child,
             address,
-            _folder: folder,
+            _data_dir: data_dir,
         }
     }
 
     /// # Errors
     /// The process exited, or does not accept a client in time.
-    pub fn await_greeting(&mut self, protocol: Protocol) -> Result<()> {
-        let until = Instant::now() + PATIENCE;
+    pub fn await_handshake(&mut self, protocol: Protocol) -> Result<()> {
+        let until = Instant::now() + START_STOP_TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait()? {
                 bail!("the process exited with {status}");
             }
-            match protocol.greet(&self.address) {
+            match protocol.probe(&self.address) {
                 Ok(()) => return Ok(()),
                 Err(error) if Instant::now() > until => return Err(error),
-                Err(_) => nap(STEP),
+                Err(_) => sleep(POLL_INTERVAL),
             }
         }
     }
@@ -87,13 +87,13 @@ impl Node {
     ///
     /// # Errors
     /// The process cannot be stopped.
-    pub fn await_end(&mut self) -> Result<ExitStatus> {
-        let until = Instant::now() + PATIENCE;
+    pub fn await_exit(&mut self) -> Result<ExitStatus> {
+        let until = Instant::now() + START_STOP_TIMEOUT;
         while Instant::now() < until {
             if let Some(status) = self.child.try_wait()? {
                 return Ok(status);
             }
-            nap(STEP);
+            sleep(POLL_INTERVAL);
         }
         self.child.kill()?;
         Ok(self.child.wait()?)

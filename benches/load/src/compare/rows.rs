@@ -12,13 +12,13 @@ use crate::flow::{Flow, Subjects, WINDOW_BYTES};
 use crate::idle::Idle;
 use crate::job::Job;
 use crate::kafka;
-use crate::latency::Steady;
+use crate::latency::FixedRateLatency;
 use crate::mqtt::{self, Qos};
 use crate::progress::Progress;
 use crate::protocol::Protocol;
 use crate::publish::Stop;
 use crate::request::Requests;
-use crate::stored::{Drive, Limits, Stored, Work};
+use crate::stored::{Limits, Pacing, Stored, Work};
 
 /// One row of the comparison.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ impl Row {
 }
 
 /// Background subscriptions of the `200k` rows.
-const CROWD: Background = Background {
+const BACKGROUND_200K: Background = Background {
     subscriptions: 200_000,
     connections: 1,
 };
@@ -67,7 +67,7 @@ pub fn all(duration: Duration) -> Vec<Row> {
         stop,
         background: Background::NONE,
     };
-    let steady = Steady {
+    let latency = FixedRateLatency {
         publishers: 1,
         subscribers: 1,
         subject: SUBJECT.to_owned(),
@@ -94,19 +94,19 @@ pub fn all(duration: Duration) -> Vec<Row> {
         (
             "8:8-200k",
             Job::Flow(Flow {
-                background: CROWD,
+                background: BACKGROUND_200K,
                 ..flow(8, 8, 128)
             }),
         ),
         (
             "8:8-one-200k",
             Job::Flow(Flow {
-                background: CROWD,
+                background: BACKGROUND_200K,
                 ..one_subject()
             }),
         ),
         ("request", Job::Requests(requests)),
-        ("latency", Job::Steady(steady)),
+        ("latency", Job::Latency(latency)),
         ("idle", Job::Idle(idle)),
     ]
     .into_iter()
@@ -135,7 +135,7 @@ fn flow(publishers: usize, subscribers: usize, payload_bytes: usize, stop: Stop)
 pub fn log(duration: Duration, messages: u64) -> Vec<Row> {
     let publish_to = |publishers, outstanding, (streams, subjects)| Work::Publish {
         publishers,
-        drive: Drive::Outstanding(outstanding),
+        pacing: Pacing::Outstanding(outstanding),
         streams,
         subjects,
         limits: Limits::default(),
@@ -161,12 +161,12 @@ pub fn log(duration: Duration, messages: u64) -> Vec<Row> {
             "pull-4",
             Work::Pull {
                 clients: 4,
-                messages: messages / PULLED,
+                messages: messages / PULL_DIVISOR,
             },
             128,
         ),
-        ("16x500-subjects", publish_to(16, 500, (1, MANY)), 128),
-        ("16x500-streams", publish_to(16, 500, (MANY, 1)), 128),
+        ("16x500-subjects", publish_to(16, 500, (1, SCALE_COUNT)), 128),
+        ("16x500-streams", publish_to(16, 500, (SCALE_COUNT, 1)), 128),
     ]
     .into_iter()
     .map(|(name, work, payload_bytes)| Row {
@@ -217,44 +217,44 @@ pub fn mqtt(duration: Duration) -> Vec<Row> {
 /// The AMQP rows.
 pub fn amqp(duration: Duration) -> Vec<Row> {
     let stop = Stop::After(duration);
-    let kind = |is_transient| amqp::Kind {
+    let spec = |is_transient| amqp::QueueSpec {
         name: SUBJECT.to_owned(),
         is_transient,
         queue_type: None,
     };
-    let kept = |queues, is_fanout| amqp::Flow {
+    let durable = |queues, is_fanout| amqp::Flow {
         queues,
         is_fanout,
-        kind: kind(false),
+        spec: spec(false),
         window: amqp::WINDOW,
         is_auto_ack: false,
         payload_bytes: 1024,
         stop,
     };
     let transient = amqp::Flow {
-        kind: kind(true),
+        spec: spec(true),
         window: 0,
         is_auto_ack: true,
         payload_bytes: 16,
-        ..kept(1, false)
+        ..durable(1, false)
     };
-    let steps = amqp::Steps {
-        kind: kind(false),
+    let confirm_latency = amqp::ConfirmLatency {
+        spec: spec(false),
         payload_bytes: 1024,
         stop,
     };
-    let hold = amqp::Hold {
-        queues: MANY,
-        kind: kind(false),
+    let idle_queues = amqp::IdleQueues {
+        queues: SCALE_COUNT,
+        spec: spec(false),
         duration,
     };
     [
-        ("1-queue", Job::Amqp(kept(1, false))),
+        ("1-queue", Job::Amqp(durable(1, false))),
         ("transient", Job::Amqp(transient)),
-        ("100-queues", Job::Amqp(kept(100, false))),
-        ("fanout-100", Job::Amqp(kept(100, true))),
-        ("confirm", Job::AmqpSteps(steps)),
-        ("idle", Job::AmqpQueues(hold)),
+        ("100-queues", Job::Amqp(durable(100, false))),
+        ("fanout-100", Job::Amqp(durable(100, true))),
+        ("confirm", Job::AmqpConfirmLatency(confirm_latency)),
+        ("idle", Job::AmqpIdleQueues(idle_queues)),
     ]
     .into_iter()
     .map(|(name, job)| Row { name, job })
@@ -284,7 +284,7 @@ pub fn kafka(duration: Duration) -> Vec<Row> {
             flow(1, kafka::BATCH, kafka::Work::Latency(KAFKA_RATE, duration)),
         ),
         // Kafka refuses to create 10,000 partitions at once.
-        ("idle", flow(MANY - 1, 1, kafka::Work::Idle(duration))),
+        ("idle", flow(SCALE_COUNT - 1, 1, kafka::Work::Idle(duration))),
     ]
     .into_iter()
     .map(|(name, job)| Row { name, job })
@@ -293,7 +293,7 @@ pub fn kafka(duration: Duration) -> Vec<Row> {
 
 /// Warms a broker up for `time` by producing to and consuming from small temporary topics.
 pub fn warm_kafka(target: &Target, time: Duration, progress: &Progress) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let flow = kafka::Flow {
         topic: SUBJECT.to_owned(),
         partitions: 2,
@@ -302,7 +302,7 @@ pub fn warm_kafka(target: &Target, time: Duration, progress: &Progress) -> Resul
         window: kafka::WINDOW,
         work: kafka::Work::Consume(100_000),
     };
-    while begun.elapsed() < time {
+    while started.elapsed() < time {
         flow.run(target, progress)?;
     }
     Ok(())
@@ -312,7 +312,7 @@ pub fn warm_kafka(target: &Target, time: Duration, progress: &Progress) -> Resul
 pub fn cluster(duration: Duration) -> Vec<Row> {
     let publish = |publishers, drive, streams| Work::Publish {
         publishers,
-        drive,
+        pacing: drive,
         streams,
         subjects: 1,
         limits: Limits::default(),
@@ -326,18 +326,21 @@ pub fn cluster(duration: Duration) -> Vec<Row> {
             stop: Stop::After(duration),
         })
     };
-    let under_way = |publishers, outstanding, payload_bytes| {
-        let work = publish(publishers, Drive::Outstanding(outstanding), 1);
+    let closed_loop = |publishers, outstanding, payload_bytes| {
+        let work = publish(publishers, Pacing::Outstanding(outstanding), 1);
         replicated(work, payload_bytes, duration)
     };
-    let long = duration.max(LONG);
-    let at_rate = |rate, streams| publish(16, Drive::Rate(rate), streams);
+    let long = duration.max(MIN_LONG_RUN);
+    let at_rate = |rate, streams| publish(16, Pacing::Rate(rate), streams);
     [
-        ("r3-16x500", under_way(16, 500, 128)),
-        ("r3-16x100-1k", under_way(16, 100, 1024)),
-        ("r3-100x1", under_way(100, 1, 128)),
+        ("r3-16x500", closed_loop(16, 500, 128)),
+        ("r3-16x100-1k", closed_loop(16, 100, 1024)),
+        ("r3-100x1", closed_loop(100, 1, 128)),
         ("r3-60k", replicated(at_rate(60_000, 1), 128, duration)),
-        ("fan-300", Job::Flow(flow(1, FAN, 128, Stop::After(duration)))),
+        (
+            "fan-300",
+            Job::Flow(flow(1, FANOUT_SUBSCRIBERS, 128, Stop::After(duration))),
+        ),
         ("streams-1000", replicated(Work::Hold { streams: 1000 }, 0, long)),
         // Each stream gets one message per second.
         ("streams-5000", replicated(at_rate(5000, 5000), 128, long)),
@@ -350,11 +353,11 @@ pub fn cluster(duration: Duration) -> Vec<Row> {
 
 const REPLICAS: u8 = 3;
 /// Number of subscribers, spread over all nodes.
-const FAN: usize = 300;
+const FANOUT_SUBSCRIBERS: usize = 300;
 /// Minimum duration of rows that measure periodic or slow effects.
-const LONG: Duration = Duration::from_secs(10);
+const MIN_LONG_RUN: Duration = Duration::from_secs(10);
 /// Number of streams, subjects, queues or partitions in the scalability rows.
-const MANY: usize = 10_000;
+const SCALE_COUNT: usize = 10_000;
 /// Number of records that the Kafka `consume` row reads.
 const RECORDS: u64 = 500_000;
 /// Records per second: about half of Kafka's throughput with one partition on two cores.
@@ -362,5 +365,5 @@ const KAFKA_RATE: u32 = 15_000;
 /// Number of keys in the key-value bucket.
 const KEYS: usize = 1000;
 /// The pull row reads only 1/N of the messages, because acknowledging is slower than reading.
-const PULLED: u64 = 4;
+const PULL_DIVISOR: u64 = 4;
 const SUBJECT: &str = "bench";

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 
 use crate::compare::columns::{Column, tables};
-use crate::compare::{Comparison, Outcome, Runs};
+use crate::compare::{Comparison, RowResult, Runs};
 use crate::units::median;
 
 impl Display for Comparison {
@@ -43,11 +43,11 @@ struct Table<'a> {
 
 impl Display for Table<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let rows: Vec<&Outcome> = self
+        let rows: Vec<&RowResult> = self
             .comparison
             .rows
             .iter()
-            .filter(|outcome| self.is_about(outcome))
+            .filter(|outcome| self.includes(outcome))
             .collect();
         if rows.is_empty() {
             return Ok(());
@@ -81,7 +81,7 @@ impl Display for Table<'_> {
 }
 
 impl Table<'_> {
-    fn is_about(&self, outcome: &Outcome) -> bool {
+    fn includes(&self, outcome: &RowResult) -> bool {
         outcome
             .brokers
             .iter()
@@ -94,7 +94,7 @@ impl Column {
         median(runs.reports.iter().filter_map(self.read).collect())
     }
 
-    fn write_cells(&self, f: &mut Formatter<'_>, outcome: &Outcome) -> fmt::Result {
+    fn write_cells(&self, f: &mut Formatter<'_>, outcome: &RowResult) -> fmt::Result {
         let first = outcome.brokers.first().and_then(|runs| self.median(runs));
         for (index, runs) in outcome.brokers.iter().enumerate() {
             let value = self.median(runs);
@@ -132,7 +132,7 @@ mod tests {
     fn table(work: &str, brokers: impl Into<Vec<Runs>>) -> String {
         let brokers = brokers.into();
         let names = ["a", "b", "c"].map(str::to_owned)[..brokers.len()].to_vec();
-        let outcome = Outcome {
+        let outcome = RowResult {
             row: "x",
             work: work.to_owned(),
             brokers,
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_connections_are_about_memory_only() {
+    fn idle_connections_appear_only_in_the_memory_table() {
         let report = |kib: f64| {
             let idle = Idle {
                 opened: 1,
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fixed_rate_has_its_loss_beside_the_latency() {
+    fn fixed_rate_runs_show_latency_and_loss() {
         let latency = Latency {
             samples: 9,
             min_ns: 1,
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_cost_a_node() {
+    fn idle_streams_show_cost_per_node() {
         let report = |create_seconds| Report {
             unit: Unit::Stream,
             streams: Some(Streams {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_stands_alone() {
+    fn failover_gap_has_its_own_table() {
         let report = |longest_ns| Report {
             gap: Some(Gap {
                 longest_ns,
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_stand_below() {
+    fn failures_are_listed_below_the_tables() {
         let failed = Runs {
             reports: vec![],
             failures: vec!["run 2: 1 of 9 deliveries were lost".to_owned()],

@@ -11,8 +11,8 @@ use crate::Target;
 use crate::background::Background;
 use crate::batch::{Batch, delivery_len};
 use crate::connection::Connection;
+use crate::counters::RunCounters;
 use crate::flow::run::Run;
-use crate::gauge::Gauge;
 use crate::progress::Progress;
 use crate::publish::{Publisher, Stop};
 use crate::report::{Report, Unit};
@@ -80,7 +80,7 @@ impl Flow {
         let streams: Vec<&TcpStream> = subscribers.iter().map(|subscriber| &subscriber.stream).collect();
         let mut publishers = self.connect_publishers(target)?;
         routes::await_all(target)?;
-        let gauge = Gauge::new(self.fan(), self.window());
+        let counters = RunCounters::new(self.fanout(), self.window());
         let mut report = Report {
             work: self.title(),
             payload_bytes: self.payload_bytes,
@@ -95,7 +95,7 @@ impl Flow {
         progress.begin(&report.work, self.total());
         let run = Run {
             flow: self,
-            gauge: &gauge,
+            counters: &counters,
             progress,
         };
         run.measure(&streams, &mut publishers, target, &mut report)?;
@@ -202,7 +202,7 @@ impl Flow {
     }
 
     /// Average number of deliveries per published message.
-    fn fan(&self) -> u64 {
+    fn fanout(&self) -> u64 {
         match self.queue_groups {
             0 => (self.subscribers / self.subject_count()) as u64,
             groups => groups as u64,
@@ -222,7 +222,7 @@ impl Flow {
 
     fn total(&self) -> Option<u64> {
         match self.stop {
-            Stop::AfterMessages(each) => Some(each * self.publishers as u64 * self.fan().max(1)),
+            Stop::AfterMessages(each) => Some(each * self.publishers as u64 * self.fanout().max(1)),
             Stop::After(_) => None,
         }
     }
@@ -237,7 +237,7 @@ impl Flow {
             .into_bytes()
         };
         Connection::open_many(target, self.subscribers, commands, |count| {
-            progress.at(count as u64)
+            progress.set_position(count as u64)
         })
     }
 
@@ -297,7 +297,7 @@ mod tests {
             let flow = flow(publishers, subscribers);
             flow.check().unwrap();
             assert_eq!(
-                (flow.subject_count(), flow.fan()),
+                (flow.subject_count(), flow.fanout()),
                 (subjects, fan),
                 "{publishers}:{subscribers}"
             );

@@ -7,8 +7,8 @@ use std::time::Instant;
 use anyhow::Result;
 
 use crate::Target;
+use crate::counters::RunCounters;
 use crate::flow::Flow;
-use crate::gauge::Gauge;
 use crate::meter::Meter;
 use crate::progress::Progress;
 use crate::publish::{self, Publisher};
@@ -17,12 +17,12 @@ use crate::report::Report;
 use crate::threads::{await_all, per_thread};
 
 /// An unsolicited PONG keeps the server from sending a PING, whose six bytes would distort the subscribers' byte counts.
-const UNASKED_PONG: &[u8] = b"PONG\r\n";
+const UNSOLICITED_PONG: &[u8] = b"PONG\r\n";
 
 /// State shared by the threads of a run.
 pub struct Run<'a> {
     pub flow: &'a Flow,
-    pub gauge: &'a Gauge,
+    pub counters: &'a RunCounters,
     pub progress: &'a Progress,
 }
 
@@ -41,46 +41,50 @@ impl Run<'_> {
         let message_len = self.flow.delivery_len();
         let per_receiver = per_thread(subscribers.len());
         let per_sender = per_thread(publishers.len());
-        let (meter, taken_at, received) = thread::scope(|scope| {
+        let (meter, accepted_at, received) = thread::scope(|scope| {
             let receivers: Vec<_> = subscribers
                 .chunks(per_receiver)
-                .map(|some| {
+                .map(|chunk| {
                     scope.spawn(move || {
                         let received = receive::count(
-                            some,
+                            chunk,
                             message_len,
-                            UNASKED_PONG,
-                            receive::LONGEST_REST,
-                            self.gauge,
+                            UNSOLICITED_PONG,
+                            receive::MAX_POLL_DELAY,
+                            self.counters,
                         );
-                        self.gauge.guard(received)
+                        self.counters.abort_on_error(received)
                     })
                 })
                 .collect();
-            let meter = self.gauge.guard(Meter::start(&target.server_pids))?;
+            let meter = self.counters.abort_on_error(Meter::start(&target.server_pids))?;
             let senders: Vec<_> = publishers
                 .chunks_mut(per_sender)
-                .map(|some| {
-                    scope.spawn(move || self.gauge.guard(publish::run(some, self.flow.stop, self.gauge)))
+                .map(|chunk| {
+                    scope.spawn(move || {
+                        self.counters
+                            .abort_on_error(publish::run(chunk, self.flow.stop, self.counters))
+                    })
                 })
                 .collect();
-            let sent = await_all(senders, || self.show());
-            let taken_at = Instant::now();
-            self.gauge.expect(self.gauge.published() * self.flow.fan());
-            let received = await_all(receivers, || self.show());
+            let sent = await_all(senders, || self.update_progress());
+            let accepted_at = Instant::now();
+            self.counters
+                .expect(self.counters.published() * self.flow.fanout());
+            let received = await_all(receivers, || self.update_progress());
             // Report a subscriber's error first: a disconnected subscriber also makes the publishers fail.
             let received: Vec<Received> = received?;
             sent?;
-            anyhow::Ok((meter, taken_at, received))
+            anyhow::Ok((meter, accepted_at, received))
         })?;
         let published: Vec<u64> = publishers.iter().map(Publisher::published).collect();
         report.published = published.iter().sum();
         if subscribers.is_empty() {
-            return meter.stop(taken_at, report.published, report);
+            return meter.stop(accepted_at, report.published, report);
         }
         let bytes: Vec<u64> = received
             .iter()
-            .flat_map(|received| received.each.iter().copied())
+            .flat_map(|received| received.counts.iter().copied())
             .collect();
         let tally = self.flow.tally(&published, &bytes, message_len);
         (report.lost, report.surplus) = (tally.lost, tally.surplus);
@@ -88,15 +92,15 @@ impl Run<'_> {
             .iter()
             .map(|received| received.last_at)
             .max()
-            .unwrap_or(taken_at);
+            .unwrap_or(accepted_at);
         meter.stop(last_at, tally.delivered, report)
     }
 
-    fn show(&self) {
-        self.progress.at(if self.flow.subscribers > 0 {
-            self.gauge.delivered()
+    fn update_progress(&self) {
+        self.progress.set_position(if self.flow.subscribers > 0 {
+            self.counters.delivered()
         } else {
-            self.gauge.published()
+            self.counters.published()
         });
     }
 }
@@ -106,7 +110,7 @@ impl Flow {
         if self.queue_groups > 0 {
             let delivered: u64 = bytes.iter().map(|bytes| bytes / message_len).sum();
             let expected = published.iter().sum::<u64>() * self.queue_groups as u64;
-            return Tally::of(delivered, 1, expected);
+            return Tally::from_bytes(delivered, 1, expected);
         }
         let subjects = self.subject_count();
         let expected = |subscriber: usize| {
@@ -119,7 +123,7 @@ impl Flow {
         bytes
             .iter()
             .enumerate()
-            .map(|(subscriber, &bytes)| Tally::of(bytes, message_len, expected(subscriber)))
-            .fold(Tally::default(), Tally::and)
+            .map(|(subscriber, &bytes)| Tally::from_bytes(bytes, message_len, expected(subscriber)))
+            .fold(Tally::default(), Tally::merge)
     }
 }

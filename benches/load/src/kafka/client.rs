@@ -12,8 +12,8 @@ use wire_kafka::{Api, FRAME_LENGTH_BYTES, Reader, Value, Writer, frame_bytes};
 
 use crate::address::{Address, Login};
 use crate::connection::{INPUT_BYTES, dial};
+use crate::holder::HeldConnection;
 use crate::input::Input;
-use crate::keeper::Held;
 
 /// The APIs and versions in use. None is flexible, so all requests have the same header format.
 pub const PRODUCE: (&Api, i16) = (&Api::PRODUCE, 7);
@@ -24,9 +24,9 @@ pub const DELETE_TOPICS: (&Api, i16) = (&Api::DELETE_TOPICS, 3);
 const HANDSHAKE: (&Api, i16) = (&Api::SASL_HANDSHAKE, 1);
 const AUTHENTICATE: (&Api, i16) = (&Api::SASL_AUTHENTICATE, 1);
 
-const NAME: &str = "bench";
+const CLIENT_ID: &str = "bench";
 /// Size of the correlation ID at the start of each response.
-const NUMBER_BYTES: usize = 4;
+const CORRELATION_ID_BYTES: usize = 4;
 
 #[derive(Debug)]
 pub struct Client {
@@ -46,7 +46,7 @@ pub fn request(out: &mut Vec<u8>, (api, version): (&Api, i16), write: impl FnOnc
     api.key.write(&mut writer);
     version.write(&mut writer);
     0_i32.write(&mut writer);
-    writer.text(Some(NAME));
+    writer.string(Some(CLIENT_ID));
     write(&mut writer);
     let length = (out.len() - start - FRAME_LENGTH_BYTES) as i32;
     out[start..start + FRAME_LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
@@ -70,13 +70,13 @@ impl Client {
         let mechanism = SaslHandshakeRequest {
             mechanism: "PLAIN".to_owned(),
         };
-        let answer: SaslHandshakeResponse = client.ask(HANDSHAKE, &mechanism)?;
-        ensure!(answer.error.is_none(), "the broker does not support SASL PLAIN");
+        let response: SaslHandshakeResponse = client.call(HANDSHAKE, &mechanism)?;
+        ensure!(response.error.is_none(), "the broker does not support SASL PLAIN");
         let login = SaslAuthenticateRequest {
             message: Bytes::from(format!("\0{name}\0{password}")),
         };
-        let answer: SaslAuthenticateResponse = client.ask(AUTHENTICATE, &login)?;
-        ensure!(answer.error.is_none(), "authentication failed");
+        let response: SaslAuthenticateResponse = client.call(AUTHENTICATE, &login)?;
+        ensure!(response.error.is_none(), "authentication failed");
         Ok(client)
     }
 
@@ -84,11 +84,11 @@ impl Client {
     ///
     /// # Errors
     /// The broker closes the connection or times out.
-    pub fn ask<T: Value>(&mut self, api: (&Api, i16), question: &impl Value) -> Result<T> {
+    pub fn call<T: Value>(&mut self, api: (&Api, i16), body: &impl Value) -> Result<T> {
         let mut out = Vec::new();
-        request(&mut out, api, |writer| question.write(writer));
+        request(&mut out, api, |writer| body.write(writer));
         self.write(&out)?;
-        self.answer(|answer| Ok(T::read(&mut Reader::new(answer, api.1, false))?))
+        self.read_response(|response| Ok(T::read(&mut Reader::new(response, api.1, false))?))
             .with_context(|| api.0.name.to_owned())
     }
 
@@ -96,16 +96,16 @@ impl Client {
     ///
     /// # Errors
     /// The broker closes the connection or times out, or `read` fails.
-    pub fn answer<T>(&mut self, read: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
+    pub fn read_response<T>(&mut self, read: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
         loop {
-            let unused = self.input.unused();
-            let length = frame_bytes(unused)?.map(|length| FRAME_LENGTH_BYTES + length);
-            if let Some(frame) = length.and_then(|length| unused.get(..length)) {
-                let answer = frame.get(FRAME_LENGTH_BYTES + NUMBER_BYTES..);
-                let taken = read(answer.context("response has no correlation ID")?);
+            let buffered = self.input.buffered();
+            let length = frame_bytes(buffered)?.map(|length| FRAME_LENGTH_BYTES + length);
+            if let Some(frame) = length.and_then(|length| buffered.get(..length)) {
+                let response = frame.get(FRAME_LENGTH_BYTES + CORRELATION_ID_BYTES..);
+                let result = read(response.context("response has no correlation ID")?);
                 let length = frame.len();
                 self.input.consume(length);
-                return taken;
+                return result;
             }
             self.input.grow(length.unwrap_or_default());
             self.input
@@ -127,12 +127,12 @@ impl Client {
     }
 }
 
-impl Held for Client {
+impl HeldConnection for Client {
     fn stream(&self) -> &TcpStream {
         &self.stream
     }
 
-    fn answer(&mut self) -> Result<()> {
+    fn on_readable(&mut self) -> Result<()> {
         self.input.discard(&self.stream)
     }
 }

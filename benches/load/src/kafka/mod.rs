@@ -4,8 +4,8 @@
 
 pub(crate) mod args;
 mod client;
-mod paced;
-pub(crate) mod take;
+pub(crate) mod consume;
+mod open_loop;
 pub(crate) mod topic;
 
 use std::thread;
@@ -13,16 +13,16 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use wire_kafka::messages::ProduceResponse;
-use wire_kafka::{BatchBuilder, Entry, Reader, Value};
+use wire_kafka::{BatchBuilder, Reader, RecordContents, Value};
 
 pub use self::client::Client;
 use self::client::{PRODUCE, check, request};
 use self::topic::Topic;
 use crate::Target;
 use crate::address::Address;
-use crate::gauge::Gauge;
+use crate::counters::RunCounters;
 use crate::meter::Meter;
-use crate::poll::nap;
+use crate::poll::sleep;
 use crate::progress::Progress;
 use crate::publish::Stop;
 use crate::report::{Report, Unit};
@@ -63,11 +63,11 @@ pub const WINDOW: u32 = 5;
 const MAX_PARTITIONS: usize = 256;
 const MAX_BATCH_BYTES: usize = 1_000_000;
 /// `acks=all`: wait for all in-sync replicas.
-const ALL: i16 = -1;
+const ACKS_ALL: i16 = -1;
 const TIMEOUT_MS: i32 = 30_000;
 /// Maximum time for a new partition to start accepting records.
-const PATIENCE: Duration = Duration::from_secs(30);
-const STEP: Duration = Duration::from_millis(50);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Flow {
     /// Runs the benchmark once.
@@ -76,7 +76,7 @@ impl Flow {
     /// The broker is unreachable, refuses, or closes a connection.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         self.check()?;
-        let topic = Topic::make(target, &self.topic, self.partitions, Vec::new())?;
+        let topic = Topic::create(target, &self.topic, self.partitions, Vec::new())?;
         let mut report = Report {
             work: self.title(),
             payload_bytes: self.payload_bytes,
@@ -97,16 +97,16 @@ impl Flow {
         report: &mut Report,
     ) -> Result<()> {
         let (stop, stored) = match self.work {
-            Work::Latency(rate, time) => return self.follow(topic, target, (rate, time), report),
-            Work::Idle(time) => return self.hold(topic, target, time, report),
+            Work::Latency(rate, time) => return self.measure_latency(topic, target, (rate, time), report),
+            Work::Idle(time) => return self.measure_idle(topic, target, time, report),
             Work::Produce(stop) => (stop, None),
             Work::Consume(count) => (
                 Stop::AfterMessages(count.div_ceil(self.partitions as u64)),
                 Some(count),
             ),
         };
-        each(&topic.leaders, progress, |index, address, _| {
-            self.begin(address, (&topic.name, index))
+        for_each_partition(&topic.leaders, progress, |index, address, _| {
+            self.produce_first_batch(address, (&topic.name, index))
         })?;
         progress.begin(
             if stored.is_some() {
@@ -117,8 +117,8 @@ impl Flow {
             self.total(stop),
         );
         let meter = Meter::start(&target.server_pids)?;
-        let produced = each(&topic.leaders, progress, |index, address, gauge| {
-            self.produce(address, (&topic.name, index), stop, gauge)
+        let produced = for_each_partition(&topic.leaders, progress, |index, address, counters| {
+            self.produce(address, (&topic.name, index), stop, counters)
         })?;
         report.published = produced.iter().sum();
         if stored.is_none() {
@@ -126,10 +126,10 @@ impl Flow {
         }
         progress.begin(&report.work, Some(report.published));
         let meter = Meter::start(&target.server_pids)?;
-        let taken = each(&topic.leaders, progress, |index, address, gauge| {
-            take::read(address, (&topic.name, index), produced[index], gauge, drop)
+        let consumed = for_each_partition(&topic.leaders, progress, |index, address, counters| {
+            consume::read(address, (&topic.name, index), produced[index], counters, drop)
         })?;
-        meter.stop(Instant::now(), taken.iter().sum(), report)
+        meter.stop(Instant::now(), consumed.iter().sum(), report)
     }
 
     /// Produces to one partition until `stop`, waits for all acknowledgements, and returns the number of records.
@@ -138,7 +138,7 @@ impl Flow {
         address: &Address,
         (topic, partition): (&str, usize),
         stop: Stop,
-        gauge: &Gauge,
+        counters: &RunCounters,
     ) -> Result<u64> {
         let mut client = Client::open(address)?;
         let frame = self.frame(topic, partition);
@@ -146,35 +146,35 @@ impl Flow {
             Stop::AfterMessages(limit) => (limit, Duration::MAX),
             Stop::After(time) => (u64::MAX, time),
         };
-        let (begun, of_batch) = (Instant::now(), u64::from(self.batch));
-        let (mut sent, mut under_way) = (0, 0);
-        while !gauge.is_aborted() {
-            while under_way < self.window && sent < limit && begun.elapsed() < time {
+        let (started, batch_records) = (Instant::now(), u64::from(self.batch));
+        let (mut sent, mut in_flight) = (0, 0);
+        while !counters.is_aborted() {
+            while in_flight < self.window && sent < limit && started.elapsed() < time {
                 client.write(&frame)?;
-                sent += of_batch;
-                under_way += 1;
+                sent += batch_records;
+                in_flight += 1;
             }
-            if under_way == 0 {
+            if in_flight == 0 {
                 break;
             }
-            client.answer(produced)?;
-            under_way -= 1;
-            gauge.add_delivered(of_batch);
+            client.read_response(check_produce_response)?;
+            in_flight -= 1;
+            counters.add_delivered(batch_records);
         }
         Ok(sent)
     }
 
     /// Produces a first batch, retrying because a newly elected leader may refuse briefly.
-    fn begin(&self, address: &Address, (topic, partition): (&str, usize)) -> Result<u64> {
+    fn produce_first_batch(&self, address: &Address, (topic, partition): (&str, usize)) -> Result<u64> {
         let mut client = Client::open(address)?;
         let frame = self.frame(topic, partition);
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             client.write(&frame)?;
-            match client.answer(produced) {
+            match client.read_response(check_produce_response) {
                 Ok(()) => return Ok(self.batch.into()),
-                Err(error) if begun.elapsed() > PATIENCE => return Err(error),
-                Err(_) => nap(STEP),
+                Err(error) if started.elapsed() > READY_TIMEOUT => return Err(error),
+                Err(_) => sleep(RETRY_DELAY),
             }
         }
     }
@@ -184,11 +184,11 @@ impl Flow {
         let batch = self.batch();
         let mut frame = Vec::new();
         request(&mut frame, PRODUCE, |writer| {
-            writer.text(None);
-            ALL.write(writer);
+            writer.string(None);
+            ACKS_ALL.write(writer);
             TIMEOUT_MS.write(writer);
             writer.list(Some(&[topic]), |writer, topic| {
-                writer.text(Some(topic));
+                writer.string(Some(topic));
                 writer.list(Some(&[partition as i32]), |writer, partition| {
                     partition.write(writer);
                     writer.bytes(Some(&batch));
@@ -204,7 +204,7 @@ impl Flow {
         // Use the current time: Kafka's retention check, which first runs 30 s after startup, deletes records by timestamp.
         let timestamp_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64);
         for offset in 0..self.batch {
-            let entry = Entry {
+            let entry = RecordContents {
                 timestamp_ms,
                 key: None,
                 value: Some(&payload),
@@ -262,27 +262,27 @@ impl Flow {
 }
 
 /// Checks that a Produce response reports no error.
-fn produced(answer: &[u8]) -> Result<()> {
-    let answer = ProduceResponse::read(&mut Reader::new(answer, PRODUCE.1, false))?;
-    let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+fn check_produce_response(response: &[u8]) -> Result<()> {
+    let response = ProduceResponse::read(&mut Reader::new(response, PRODUCE.1, false))?;
+    let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     partitions.try_for_each(|partition| check("producing", partition.error))
 }
 
 /// Runs `work` for each partition on its own thread, and returns each thread's count.
-fn each(
+fn for_each_partition(
     leaders: &[Address],
     progress: &Progress,
-    work: impl Fn(usize, &Address, &Gauge) -> Result<u64> + Sync,
+    work: impl Fn(usize, &Address, &RunCounters) -> Result<u64> + Sync,
 ) -> Result<Vec<u64>> {
-    let gauge = &Gauge::new(1, u64::MAX);
+    let counters = &RunCounters::new(1, u64::MAX);
     let work = &work;
     thread::scope(|scope| {
         let threads = leaders.iter().enumerate().map(|(index, leader)| {
             scope.spawn(move || {
-                let done = work(index, leader, gauge).with_context(|| format!("partition {index}"));
-                gauge.guard(done)
+                let done = work(index, leader, counters).with_context(|| format!("partition {index}"));
+                counters.abort_on_error(done)
             })
         });
-        await_all(threads.collect(), || progress.at(gauge.delivered()))
+        await_all(threads.collect(), || progress.set_position(counters.delivered()))
     })
 }

@@ -11,19 +11,19 @@ use wire_kafka::messages::{
 use crate::Target;
 use crate::address::Address;
 use crate::kafka::client::{CREATE_TOPICS, Client, DELETE_TOPICS, METADATA, check};
-use crate::poll::nap;
+use crate::poll::sleep;
 
 const TIMEOUT_MS: i32 = 60_000;
 /// Maximum wait for all partitions to have a leader.
-const PATIENCE: Duration = Duration::from_secs(60);
-const STEP: Duration = Duration::from_millis(50);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A topic that exists for the duration of one run.
 #[derive(Debug)]
 pub struct Topic {
     pub name: String,
     /// Time of the CreateTopics request.
-    pub asked: Instant,
+    pub requested_at: Instant,
     /// The leader of each partition.
     pub leaders: Vec<Address>,
 }
@@ -33,7 +33,7 @@ impl Topic {
     ///
     /// # Errors
     /// The broker is unreachable, or refuses.
-    pub fn make(target: &Target, name: &str, partitions: usize, configs: Vec<NewConfig>) -> Result<Self> {
+    pub fn create(target: &Target, name: &str, partitions: usize, configs: Vec<NewConfig>) -> Result<Self> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
         let name = format!("{name}-{:x}", now.as_nanos());
         let mut client = Client::open(target.address(0))?;
@@ -49,22 +49,26 @@ impl Topic {
             timeout_ms: TIMEOUT_MS,
             validate_only: false,
         };
-        let asked = Instant::now();
-        let made: CreateTopicsResponse = client.ask(CREATE_TOPICS, &request)?;
-        let made = made
+        let requested_at = Instant::now();
+        let created: CreateTopicsResponse = client.call(CREATE_TOPICS, &request)?;
+        let created = created
             .topics
             .first()
             .context("the topic is missing from the broker's response")?;
-        check("creating a topic", made.error)?;
-        let begun = Instant::now();
+        check("creating a topic", created.error)?;
+        let started = Instant::now();
         loop {
             if let Some(leaders) = leaders(&mut client, target.address(0), &name, partitions)? {
-                return Ok(Self { name, asked, leaders });
+                return Ok(Self {
+                    name,
+                    requested_at,
+                    leaders,
+                });
             }
-            if begun.elapsed() > PATIENCE {
+            if started.elapsed() > LEADER_TIMEOUT {
                 bail!("partitions have no leader");
             }
-            nap(STEP);
+            sleep(POLL_INTERVAL);
         }
     }
 
@@ -76,7 +80,7 @@ impl Topic {
             timeout_ms: TIMEOUT_MS,
             ..DeleteTopicsRequest::default()
         };
-        let deleted: DeleteTopicsResponse = Client::open(target.address(0))?.ask(DELETE_TOPICS, &request)?;
+        let deleted: DeleteTopicsResponse = Client::open(target.address(0))?.call(DELETE_TOPICS, &request)?;
         deleted
             .topics
             .iter()
@@ -100,15 +104,15 @@ fn leaders(
         may_create: false,
         ..MetadataRequest::default()
     };
-    let told: MetadataResponse = client.ask(METADATA, &request)?;
-    let mut found: Vec<_> = told
+    let metadata: MetadataResponse = client.call(METADATA, &request)?;
+    let mut found: Vec<_> = metadata
         .topics
         .into_iter()
         .flat_map(|topic| topic.partitions)
         .collect();
     found.sort_by_key(|partition| partition.partition);
     let leaders = found.iter().map_while(|partition| {
-        let broker = told
+        let broker = metadata
             .brokers
             .iter()
             .find(|broker| broker.node_id == partition.leader_id)?;

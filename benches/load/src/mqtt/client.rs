@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use crate::Target;
 use crate::address::Address;
 use crate::connection::{INPUT_BYTES, dial};
+use crate::holder::HeldConnection;
 use crate::input::Input;
-use crate::keeper::Held;
 use crate::mqtt::packets::{self, Packet, Qos, Session};
 
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub struct Client {
 }
 
 /// Number of handshakes in flight at once, so that the broker can overlap them.
-pub(super) const AT_A_TIME: usize = 256;
+pub(super) const CONNECT_BATCH: usize = 256;
 
 impl Client {
     /// Connects and waits for a successful CONNACK.
@@ -27,7 +27,7 @@ impl Client {
     /// # Errors
     /// The broker is unreachable, or refuses.
     pub fn open(address: &Address, client_id: &str) -> Result<Self> {
-        let mut client = Self::greet(address, client_id, Session::Clean)?;
+        let mut client = Self::send_connect(address, client_id, Session::Clean)?;
         client.await_connack()?;
         Ok(client)
     }
@@ -46,9 +46,10 @@ impl Client {
         let mut all: Vec<Self> = Vec::with_capacity(count);
         while all.len() < count {
             let first = all.len();
-            let last = count.min(first + AT_A_TIME);
+            let last = count.min(first + CONNECT_BATCH);
             for index in first..last {
-                let client = Self::greet(target.address(index), &client_id("s", index), Session::Clean);
+                let client =
+                    Self::send_connect(target.address(index), &client_id("s", index), Session::Clean);
                 all.push(client.with_context(|| format!("connection {} of {count}", index + 1))?);
             }
             for (index, client) in all.iter_mut().enumerate().skip(first) {
@@ -64,7 +65,7 @@ impl Client {
     }
 
     /// Connects and sends CONNECT, without waiting for CONNACK.
-    pub(super) fn greet(address: &Address, client_id: &str, session: Session) -> Result<Self> {
+    pub(super) fn send_connect(address: &Address, client_id: &str, session: Session) -> Result<Self> {
         let client = Self {
             stream: dial(address)?,
             input: Input::with_capacity(INPUT_BYTES),
@@ -107,7 +108,7 @@ impl Client {
     /// Waits for the first packet that `wanted` accepts. Earlier packets are discarded; later ones stay buffered.
     pub(super) fn await_packet<T>(&mut self, name: &str, wanted: impl Fn(Packet) -> Option<T>) -> Result<T> {
         let mut next = || loop {
-            let Some((packet, len)) = packets::scan(self.input.unused())? else {
+            let Some((packet, len)) = packets::scan(self.input.buffered())? else {
                 self.fill()?;
                 continue;
             };
@@ -126,7 +127,7 @@ impl Client {
     pub fn read(&mut self, mut each: impl FnMut(Packet) -> Result<()>) -> Result<()> {
         self.fill()?;
         let mut at = 0;
-        while let Some((packet, len)) = packets::scan(&self.input.unused()[at..])? {
+        while let Some((packet, len)) = packets::scan(&self.input.buffered()[at..])? {
             each(packet)?;
             at += len;
         }
@@ -153,12 +154,12 @@ impl Client {
     }
 }
 
-impl Held for Client {
+impl HeldConnection for Client {
     fn stream(&self) -> &TcpStream {
         &self.stream
     }
 
-    fn answer(&mut self) -> Result<()> {
+    fn on_readable(&mut self) -> Result<()> {
         self.input.discard(&self.stream)
     }
 }

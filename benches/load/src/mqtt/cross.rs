@@ -7,7 +7,7 @@ use wire_kafka::messages::NewConfig;
 
 use super::Flow;
 use crate::address::Address;
-use crate::gauge::{Gauge, PATIENCE};
+use crate::counters::{RunCounters, STALL_TIMEOUT};
 use crate::progress::Progress;
 use crate::receive::Received;
 use crate::report::Report;
@@ -22,12 +22,12 @@ pub enum Destination {
 }
 
 #[derive(Clone, Debug)]
-pub struct Cross {
+pub struct CrossProtocol {
     pub flow: Flow,
     pub destination: Destination,
 }
 
-impl Cross {
+impl CrossProtocol {
     /// Creates the destination, measures, and deletes it.
     ///
     /// # Errors
@@ -41,27 +41,27 @@ impl Cross {
         let prefix = self.flow.topic.replace('/', ".");
         let (report, deleted) = match &self.destination {
             Destination::Queue(address) => {
-                let kind = amqp::Kind {
+                let spec = amqp::QueueSpec {
                     name: prefix.clone(),
                     is_transient: false,
                     queue_type: None,
                 };
                 let mut owner = amqp::Client::open(address)?;
-                kind.declare(&mut owner, 0..1)?;
-                let report = kind
+                spec.declare(&mut owner, 0..1)?;
+                let report = spec
                     .bind(&mut owner, 1, "amq.topic", &format!("{prefix}.*"))
                     .and_then(|()| {
-                        let consumer = amqp::take::Consumer::begin(address, &kind.queue(0), false)?;
+                        let consumer = amqp::consume::Consumer::connect(address, &spec.queue(0), false)?;
                         self.flow.measure(
                             self.title(),
                             &mut [consumer],
-                            amqp::take::receive,
+                            amqp::consume::receive,
                             1,
                             target,
                             progress,
                         )
                     });
-                (report, kind.delete(&mut owner, 0..1))
+                (report, spec.delete(&mut owner, 0..1))
             }
             Destination::Topic(address) => {
                 let broker = Target {
@@ -72,8 +72,8 @@ impl Cross {
                     name: "mainstem.from".to_owned(),
                     value: Some(format!("{prefix}.{{key}}")),
                 };
-                let topic = kafka::topic::Topic::make(&broker, &prefix, 1, vec![from])?;
-                let receive = |_: &mut [()], gauge: &Gauge| fetch_all(&topic, gauge);
+                let topic = kafka::topic::Topic::create(&broker, &prefix, 1, vec![from])?;
+                let receive = |_: &mut [()], counters: &RunCounters| fetch_all(&topic, counters);
                 let report = self
                     .flow
                     .measure(self.title(), &mut [()], receive, 1, target, progress);
@@ -92,18 +92,18 @@ impl Cross {
     }
 }
 
-fn fetch_all(topic: &kafka::topic::Topic, gauge: &Gauge) -> Result<Received> {
+fn fetch_all(topic: &kafka::topic::Topic, counters: &RunCounters) -> Result<Received> {
     let mut client = kafka::Client::open(&topic.leaders[0])?;
     let (mut offset, mut last_at) = (0, Instant::now());
-    while !gauge.is_complete() && !gauge.is_aborted() && last_at.elapsed() < PATIENCE {
-        let next = kafka::take::fetch(&mut client, (&topic.name, 0), offset)?;
+    while !counters.is_complete() && !counters.is_aborted() && last_at.elapsed() < STALL_TIMEOUT {
+        let next = kafka::consume::fetch(&mut client, (&topic.name, 0), offset)?;
         if next > offset {
-            gauge.add_delivered(next - offset);
+            counters.add_delivered(next - offset);
             (offset, last_at) = (next, Instant::now());
         }
     }
     Ok(Received {
-        each: vec![offset],
+        counts: vec![offset],
         last_at,
     })
 }

@@ -4,12 +4,12 @@
 //! both sides acknowledge, several packets per write.
 
 mod client;
+mod consume;
 mod cross;
 mod offline;
 mod packets;
-pub(crate) mod rest;
+pub(crate) mod poll_delay;
 mod send;
-mod take;
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -17,13 +17,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 pub use self::client::{Client, client_id};
-pub use self::cross::{Cross, Destination};
+pub use self::cross::{CrossProtocol, Destination};
 pub use self::offline::Offline;
 pub use self::packets::{Qos, parse_qos};
 use self::send::Sender;
 use crate::Target;
-use crate::flowing::Flowing;
-use crate::gauge::Gauge;
+use crate::counters::RunCounters;
+use crate::flow_runner::FlowRunner;
 use crate::progress::Progress;
 use crate::publish::Stop;
 use crate::receive::{self, Received, Tally};
@@ -52,7 +52,7 @@ pub const WINDOW: u16 = 100;
 
 /// Maximum delay between polls of the subscribers' sockets. MQTT brokers are slower than NATS servers, so more frequent polls
 /// would find at most one message each.
-const LONGEST_REST: Duration = Duration::from_millis(50);
+const MAX_POLL_DELAY: Duration = Duration::from_millis(50);
 
 const MAX_PUBLISHERS: usize = 256;
 /// Stays safely below the number of ephemeral ports for one address.
@@ -78,9 +78,9 @@ impl Flow {
             self.subscribers,
             self.qos,
             |index| self.topic(index),
-            |count| progress.at(count as u64),
+            |count| progress.set_position(count as u64),
         )?;
-        let receive = |some: &mut [Client], gauge: &Gauge| self.receive(some, gauge);
+        let receive = |chunk: &mut [Client], counters: &RunCounters| self.receive(chunk, counters);
         self.measure(
             self.title(),
             &mut subscribers,
@@ -96,7 +96,7 @@ impl Flow {
         &self,
         work: String,
         subscribers: &mut [R],
-        receive: impl Fn(&mut [R], &Gauge) -> Result<Received> + Sync,
+        receive: impl Fn(&mut [R], &RunCounters) -> Result<Received> + Sync,
         counted_len: u64,
         target: &Target,
         progress: &Progress,
@@ -114,24 +114,24 @@ impl Flow {
             ..Report::default()
         };
         progress.begin(&report.work, self.total());
-        let gauge = &Gauge::new(self.fan(), self.outstanding());
-        let flowing = Flowing {
+        let counters = &RunCounters::new(self.fanout(), self.max_outstanding());
+        let runner = FlowRunner {
             target,
             progress,
-            gauge,
+            counters,
         };
-        let send = |sender: &mut Sender| sender.run(self.stop, gauge);
+        let send = |sender: &mut Sender| sender.run(self.stop, counters);
         let (meter, published, received) =
-            flowing.run(&mut senders?, subscribers, send, |some| receive(some, gauge))?;
-        let counts = received.iter().flat_map(|received| &received.each);
+            runner.run(&mut senders?, subscribers, send, |chunk| receive(chunk, counters))?;
+        let counts = received.iter().flat_map(|received| &received.counts);
         let tally = counts
             .enumerate()
             .map(|(subscriber, &count)| {
                 let publishers = published.iter().skip(subscriber % self.topic_count());
                 let expected = publishers.step_by(self.topic_count()).sum();
-                Tally::of(count, counted_len, expected)
+                Tally::from_bytes(count, counted_len, expected)
             })
-            .fold(Tally::default(), Tally::and);
+            .fold(Tally::default(), Tally::merge);
         report.published = published.iter().sum();
         (report.lost, report.surplus) = (tally.lost, tally.surplus);
         let last_at = received.iter().map(|received| received.last_at).max();
@@ -139,19 +139,19 @@ impl Flow {
         Ok(report)
     }
 
-    fn receive(&self, subscribers: &mut [Client], gauge: &Gauge) -> Result<Received> {
+    fn receive(&self, subscribers: &mut [Client], counters: &RunCounters) -> Result<Received> {
         if self.qos != Qos::AtMostOnce {
             // A read must be able to return a full window, or the poll delay never drops to zero.
             let window_bytes = usize::try_from(self.message_len() * u64::from(self.window))?;
             for subscriber in &mut *subscribers {
                 subscriber
                     .input
-                    .grow(window_bytes.min(crate::input::LISTEN_BYTES));
+                    .grow(window_bytes.min(crate::input::LARGE_INPUT_BYTES));
             }
-            return take::acknowledge(subscribers, self.window, gauge);
+            return consume::acknowledge(subscribers, self.window, counters);
         }
         let streams: Vec<&TcpStream> = subscribers.iter().map(|subscriber| &subscriber.stream).collect();
-        receive::count(&streams, self.counted_len(), b"", LONGEST_REST, gauge)
+        receive::count(&streams, self.counted_len(), b"", MAX_POLL_DELAY, counters)
     }
 
     /// Human-readable description of the benchmark.
@@ -206,7 +206,7 @@ impl Flow {
     }
 
     /// Deliveries per published message.
-    fn fan(&self) -> u64 {
+    fn fanout(&self) -> u64 {
         (self.subscribers / self.topic_count()) as u64
     }
 
@@ -225,7 +225,7 @@ impl Flow {
     }
 
     /// Maximum outstanding deliveries over all subscribers.
-    fn outstanding(&self) -> u64 {
+    fn max_outstanding(&self) -> u64 {
         let subscribers = self.subscribers as u64;
         match self.qos {
             Qos::AtMostOnce => (WINDOW_BYTES * subscribers).min(MAX_OUTSTANDING_BYTES) / self.message_len(),
@@ -235,7 +235,7 @@ impl Flow {
 
     fn total(&self) -> Option<u64> {
         match self.stop {
-            Stop::AfterMessages(each) => Some(each * self.publishers as u64 * self.fan()),
+            Stop::AfterMessages(each) => Some(each * self.publishers as u64 * self.fanout()),
             Stop::After(_) => None,
         }
     }
@@ -274,7 +274,7 @@ mod tests {
             let flow = flow(publishers, subscribers, Qos::AtMostOnce);
             flow.check().unwrap();
             assert_eq!(
-                (flow.topic_count(), flow.fan()),
+                (flow.topic_count(), flow.fanout()),
                 (topics, fan),
                 "{publishers}:{subscribers}"
             );
@@ -284,8 +284,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_outstanding_has_a_bound() {
-        let outstanding = |subscribers, qos| flow(1, subscribers, qos).outstanding();
+    fn outstanding_deliveries_are_bounded() {
+        let outstanding = |subscribers, qos| flow(1, subscribers, qos).max_outstanding();
         // Fixed header, topic length, topic and payload.
         let len = 2 + 2 + "t/00000".len() as u64 + 64;
         assert_eq!(outstanding(1, Qos::AtMostOnce), WINDOW_BYTES / len);
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_is_no_topic() {
+    fn wildcards_and_long_topics_are_refused() {
         assert!(check_topic("a b/c").is_ok());
         assert!(check_topic("a/+").is_err());
         assert!(check_topic(&"a".repeat(MAX_TOPIC_BYTES + 1)).is_err());

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use crate::Target;
-use crate::idle::{each, memory};
+use crate::idle::{growth_per_item, memory};
 use crate::meter::Meter;
 use crate::mqtt::check_topic;
-use crate::mqtt::client::{AT_A_TIME, Client, client_id};
-use crate::mqtt::packets::{self, Answer, DISCONNECT, Packet, Qos, Session};
-use crate::poll::nap_until;
+use crate::mqtt::client::{CONNECT_BATCH, Client, client_id};
+use crate::mqtt::packets::{self, AckKind, DISCONNECT, Packet, Qos, Session};
+use crate::poll::sleep_until;
 use crate::progress::Progress;
 use crate::report::{self, Report, Unit};
 use crate::units::thousands;
@@ -37,7 +37,7 @@ impl Offline {
         check_topic(&self.topic)?;
         let done = self.measure(target, progress);
         progress.begin("removing sessions", Some(self.sessions as u64));
-        let removed = self.visit(target, progress, Session::Clean, |_, _| Ok(()), |_| Ok(()));
+        let removed = self.for_each_session(target, progress, Session::Clean, |_, _| Ok(()), |_| Ok(()));
         done.and_then(|report| removed.map(|()| report))
     }
 
@@ -53,22 +53,28 @@ impl Offline {
         let started = Instant::now();
         let subscribe = |client: &mut Client, index| client.write(&self.subscriptions(index).concat());
         let is_subscribed = |client: &mut Client| (0..3).try_for_each(|_| client.await_suback(QOS));
-        self.visit(target, progress, Session::Kept, subscribe, is_subscribed)?;
+        self.for_each_session(target, progress, Session::Persistent, subscribe, is_subscribed)?;
         let open_seconds = started.elapsed().as_secs_f64();
         self.publish(target)?;
         progress.begin("holding", None);
-        nap_until(Instant::now() + self.duration);
+        sleep_until(Instant::now() + self.duration);
         report.idle = Some(report::Idle {
             opened: sessions,
             held: sessions,
             open_seconds,
             resident_bytes_each: before
                 .zip(memory(target)?)
-                .map(|(before, after)| each(before, after, sessions)),
+                .map(|(before, after)| growth_per_item(before, after, sessions)),
         });
         progress.begin("reconnecting", Some(sessions));
         let meter = Meter::start(&target.server_pids)?;
-        self.visit(target, progress, Session::Kept, |_, _| Ok(()), take)?;
+        self.for_each_session(
+            target,
+            progress,
+            Session::Persistent,
+            |_, _| Ok(()),
+            receive_and_ack,
+        )?;
         meter.stop(Instant::now(), sessions, &mut report)?;
         Ok(report)
     }
@@ -92,27 +98,28 @@ impl Offline {
     }
 
     /// Connects each session's client in batches, calls `send` and then `receive` on it, and disconnects.
-    fn visit(
+    fn for_each_session(
         &self,
         target: &Target,
         progress: &Progress,
         session: Session,
-        say: impl Fn(&mut Client, usize) -> Result<()>,
-        hear: impl Fn(&mut Client) -> Result<()>,
+        send: impl Fn(&mut Client, usize) -> Result<()>,
+        receive: impl Fn(&mut Client) -> Result<()>,
     ) -> Result<()> {
-        for first in (0..self.sessions).step_by(AT_A_TIME) {
-            let some = first..self.sessions.min(first + AT_A_TIME);
-            let greet = |index| Client::greet(target.address(index), &client_id("o", index), session);
-            let mut clients = some.clone().map(greet).collect::<Result<Vec<_>>>()?;
-            for (client, index) in clients.iter_mut().zip(some.clone()) {
+        for first in (0..self.sessions).step_by(CONNECT_BATCH) {
+            let indexes = first..self.sessions.min(first + CONNECT_BATCH);
+            let connect =
+                |index| Client::send_connect(target.address(index), &client_id("o", index), session);
+            let mut clients = indexes.clone().map(connect).collect::<Result<Vec<_>>>()?;
+            for (client, index) in clients.iter_mut().zip(indexes.clone()) {
                 client.await_connack()?;
-                say(client, index)?;
+                send(client, index)?;
             }
-            for (client, index) in clients.iter_mut().zip(some.clone()) {
-                hear(client).with_context(|| format!("session {} of {}", index + 1, self.sessions))?;
+            for (client, index) in clients.iter_mut().zip(indexes.clone()) {
+                receive(client).with_context(|| format!("session {} of {}", index + 1, self.sessions))?;
                 client.write(&DISCONNECT)?;
             }
-            progress.at(some.end as u64);
+            progress.set_position(indexes.end as u64);
         }
         Ok(())
     }
@@ -124,10 +131,10 @@ impl Offline {
     }
 }
 
-fn take(client: &mut Client) -> Result<()> {
+fn receive_and_ack(client: &mut Client) -> Result<()> {
     let id = client.await_packet("the message", |packet| match packet {
         Packet::Publish(QOS, id) => Some(id),
         _ => None,
     })?;
-    client.write(&packets::answer(Answer::Ack, id))
+    client.write(&packets::ack(AckKind::Ack, id))
 }

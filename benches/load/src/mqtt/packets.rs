@@ -41,7 +41,7 @@ pub fn parse_qos(text: &str) -> Result<Qos> {
 
 /// PUBACK, PUBREC, PUBREL or PUBCOMP; the value is the packet's first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum AckKind {
     Ack = 0x40,
     Rec = 0x50,
     Rel = 0x62,
@@ -90,11 +90,11 @@ pub fn scan(buf: &[u8]) -> Result<Option<(Packet, usize)>> {
 /// Decodes the remaining length, and returns it with its encoded size (up to four bytes).
 fn remaining_length(buf: &[u8]) -> Result<Option<(usize, usize)>> {
     let mut len = 0;
-    for (place, &byte) in buf.iter().take(4).enumerate() {
-        len |= usize::from(byte & 0x7F) << (7 * place);
+    for (index, &byte) in buf.iter().take(4).enumerate() {
+        len |= usize::from(byte & 0x7F) << (7 * index);
         if byte & 0x80 == 0 {
             ensure!(len <= MAX_BYTES, "a packet of {len} B is too large");
-            return Ok(Some((len, place + 1)));
+            return Ok(Some((len, index + 1)));
         }
     }
     ensure!(buf.len() < 4, "malformed remaining length");
@@ -117,7 +117,7 @@ fn scan_publish(first: u8, body: &[u8]) -> Option<Packet> {
 /// The Clean Session flag of CONNECT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Session {
-    Kept = 0,
+    Persistent = 0,
     /// Also discards an existing persistent session.
     Clean = 0x02,
 }
@@ -170,7 +170,7 @@ pub fn publish(topic: &str, payload_bytes: usize, qos: Qos) -> (Vec<u8>, Option<
 
 /// Encodes a packet of the QoS 1 or 2 acknowledgement flow.
 #[must_use]
-pub fn answer(kind: Answer, id: u16) -> [u8; 4] {
+pub fn ack(kind: AckKind, id: u16) -> [u8; 4] {
     let [high, low] = id.to_be_bytes();
     [kind as u8, 2, high, low]
 }
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_packets_are_found() {
+    fn only_complete_packets_are_returned() {
         check(b"\x20\x02\x00\x05", Packet::ConnAck(5));
         check(b"\x90\x03\x00\x01\x80", Packet::SubAck(0x80));
         check(b"\x30\x05\x00\x01ahi", Packet::Publish(Qos::AtMostOnce, 0));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_published_is_found_whatever_its_length() {
+    fn publish_of_any_size_scans_back() {
         for payload_bytes in [0, 1, 120, 121, 122, 123, 16_384, 2_097_152] {
             for qos in [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce] {
                 let (bytes, id_at) = publish("a/b", payload_bytes, qos);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_says_who_it_is() {
+    fn client_packets_are_encoded() {
         assert_eq!(
             connect("me", &Login::None, Session::Clean),
             b"\x10\x0E\x00\x04MQTT\x04\x02\x00\x00\x00\x02me"
@@ -281,6 +281,6 @@ mod tests {
             subscribe("a/+", Qos::ExactlyOnce),
             b"\x82\x08\x00\x01\x00\x03a/+\x02"
         );
-        assert_eq!(answer(Answer::Rel, 258), *b"\x62\x02\x01\x02");
+        assert_eq!(ack(AckKind::Rel, 258), *b"\x62\x02\x01\x02");
     }
 }

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 
 use crate::batch::MAX_BATCH_BYTES;
-use crate::gauge::{Gauge, PATIENCE};
-use crate::mqtt::packets::{self, Answer, Packet};
-use crate::mqtt::rest::Rest;
+use crate::counters::{RunCounters, STALL_TIMEOUT};
+use crate::mqtt::packets::{self, AckKind, Packet};
+use crate::mqtt::poll_delay::AckPollDelay;
 use crate::mqtt::{Client, Flow};
-use crate::poll::nap;
+use crate::poll::sleep;
 use crate::publish::Stop;
 
 /// A client that publishes the same message repeatedly.
@@ -27,7 +27,7 @@ pub struct Sender {
 }
 
 /// Minimum number of writes that a full window is split into, so that several are in flight.
-const BATCHES: u64 = 4;
+const BATCHES_PER_WINDOW: u64 = 4;
 
 impl Sender {
     #[must_use]
@@ -35,7 +35,7 @@ impl Sender {
         let (message, id_at) = packets::publish(topic, flow.payload_bytes, flow.qos);
         let fitting = MAX_BATCH_BYTES / message.len();
         let batch = match id_at {
-            None => flow.outstanding() / flow.fan() / BATCHES,
+            None => flow.max_outstanding() / flow.fanout() / BATCHES_PER_WINDOW,
             Some(_) => flow.window.into(),
         };
         Self {
@@ -54,57 +54,63 @@ impl Sender {
     ///
     /// # Errors
     /// The broker closes the connection, or stops acknowledging or delivering.
-    pub fn run(&mut self, stop: Stop, gauge: &Gauge) -> Result<u64> {
+    pub fn run(&mut self, stop: Stop, counters: &RunCounters) -> Result<u64> {
         let (limit, time) = match stop {
             Stop::AfterMessages(limit) => (limit, Duration::MAX),
             Stop::After(time) => (u64::MAX, time),
         };
         match self.id_at {
-            None => self.pour(limit, time, gauge),
-            Some(id_at) => self.hand_over(limit, time, gauge, id_at),
+            None => self.publish_qos_0(limit, time, counters),
+            Some(id_at) => self.publish_acknowledged(limit, time, counters, id_at),
         }
         .context("publishing")?;
         Ok(self.sent)
     }
 
     /// Publishes at QoS 0.
-    fn pour(&mut self, limit: u64, time: Duration, gauge: &Gauge) -> Result<()> {
+    fn publish_qos_0(&mut self, limit: u64, time: Duration, counters: &RunCounters) -> Result<()> {
         let started = Instant::now();
         let len = self.message.len();
         let batch = self.message.repeat(usize::try_from(self.batch)?);
-        while self.sent < limit && started.elapsed() < time && !gauge.is_aborted() {
-            gauge.await_room()?;
+        while self.sent < limit && started.elapsed() < time && !counters.is_aborted() {
+            counters.await_capacity()?;
             let count = self.batch.min(limit - self.sent);
             self.client.write(&batch[..usize::try_from(count)? * len])?;
             self.sent += count;
-            gauge.add_published(count);
+            counters.add_published(count);
         }
         Ok(())
     }
 
     /// Publishes at QoS 1 or 2, with at most `window` messages unacknowledged. Freed slots are refilled immediately, which also
     /// sends the TCP ACK that a broker without `TCP_NODELAY` waits for before its next packets.
-    fn hand_over(&mut self, limit: u64, time: Duration, gauge: &Gauge, id_at: usize) -> Result<()> {
-        self.client.stream.set_read_timeout(Some(PATIENCE))?;
+    fn publish_acknowledged(
+        &mut self,
+        limit: u64,
+        time: Duration,
+        counters: &RunCounters,
+        id_at: usize,
+    ) -> Result<()> {
+        self.client.stream.set_read_timeout(Some(STALL_TIMEOUT))?;
         let started = Instant::now();
         let mut out = Vec::with_capacity(MAX_BATCH_BYTES);
-        let mut rest = Rest::among(1);
-        while !gauge.is_aborted() {
+        let mut delay = AckPollDelay::for_sockets(1);
+        while !counters.is_aborted() {
             let is_over = self.sent >= limit || started.elapsed() >= time;
-            if !is_over && !gauge.is_full() {
-                gauge.add_published(self.append(limit, id_at, &mut out));
+            if !is_over && !counters.is_full() {
+                counters.add_published(self.append(limit, id_at, &mut out));
             }
             self.client.write(&out)?;
             out.clear();
             match self.sent - self.acknowledged {
                 0 if is_over => return Ok(()),
-                0 => gauge.await_room()?,
-                under_way if under_way < self.window && !is_over && !gauge.is_full() => {}
+                0 => counters.await_capacity()?,
+                in_flight if in_flight < self.window && !is_over && !counters.is_full() => {}
                 _ => {
-                    nap(rest.time);
+                    sleep(delay.time);
                     let before = self.acknowledged;
                     self.read(&mut out)?;
-                    rest.adapt(self.acknowledged - before, 1, self.window);
+                    delay.adapt(self.acknowledged - before, 1, self.window);
                 }
             }
         }
@@ -113,8 +119,8 @@ impl Sender {
 
     /// Appends as many messages as the window and one batch allow, and returns their number.
     fn append(&mut self, limit: u64, id_at: usize, out: &mut Vec<u8>) -> u64 {
-        let room = self.window - (self.sent - self.acknowledged);
-        let count = room.min(self.batch).min(limit - self.sent);
+        let free_slots = self.window - (self.sent - self.acknowledged);
+        let count = free_slots.min(self.batch).min(limit - self.sent);
         for number in self.sent..self.sent + count {
             let start = out.len() + id_at;
             out.extend_from_slice(&self.message);
@@ -130,7 +136,7 @@ impl Sender {
         self.client.read(|packet| {
             match packet {
                 Packet::PubAck(_) | Packet::PubComp(_) => *acknowledged += 1,
-                Packet::PubRec(id) => out.extend_from_slice(&packets::answer(Answer::Rel, id)),
+                Packet::PubRec(id) => out.extend_from_slice(&packets::ack(AckKind::Rel, id)),
                 _ => {}
             }
             Ok(())

@@ -151,9 +151,9 @@ impl Report {
 
     /// Whether the run was at full speed, so that its rate is meaningful.
     #[must_use]
-    pub fn is_about_speed(&self) -> bool {
-        let is_as_fast_as_can_be = self.send_delay.is_none() && self.gap.is_none();
-        is_as_fast_as_can_be
+    pub fn measures_throughput(&self) -> bool {
+        let is_full_speed = self.send_delay.is_none() && self.gap.is_none();
+        is_full_speed
             && !matches!(
                 self.unit,
                 Unit::Connection | Unit::Stream | Unit::Queue | Unit::Session
@@ -184,12 +184,12 @@ impl Report {
 impl BrokerUse {
     /// Average CPU use per node, in percent of one core.
     #[must_use]
-    pub fn cpu_percent_a_node(&self) -> f64 {
+    pub fn cpu_percent_per_node(&self) -> f64 {
         self.cores * 100.0 / self.nodes.max(1) as f64
     }
 
     #[must_use]
-    pub fn resident_bytes_a_node(&self) -> f64 {
+    pub fn resident_bytes_per_node(&self) -> f64 {
         self.resident_bytes as f64 / self.nodes.max(1) as f64
     }
 }
@@ -197,7 +197,7 @@ impl BrokerUse {
 impl Latency {
     /// Computes the percentiles of a histogram of nanoseconds.
     #[must_use]
-    pub fn of(histogram: &Histogram<u64>) -> Self {
+    pub fn from_histogram(histogram: &Histogram<u64>) -> Self {
         Self {
             samples: histogram.len(),
             min_ns: histogram.min(),
@@ -229,7 +229,7 @@ mod tests {
         for micros in 1..=1000 {
             samples.record(micros * 1000).unwrap();
         }
-        let latency = Latency::of(&samples);
+        let latency = Latency::from_histogram(&samples);
         assert_eq!(latency.samples, 1000);
         for (value, expected_us) in [
             (latency.min_ns, 1),

@@ -103,8 +103,8 @@ impl Display for BrokerUse {
         write!(f, "{:.2} cores, {mib} MiB resident", self.cores)?;
         if self.nodes > 1 {
             let (percent, mib) = (
-                self.cpu_percent_a_node(),
-                self.resident_bytes_a_node() / 1_048_576.0,
+                self.cpu_percent_per_node(),
+                self.resident_bytes_per_node() / 1_048_576.0,
             );
             write!(f, "; per node {percent:.1}% of a core, {mib:.0} MiB")?;
         }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::address::Address;
 use crate::connection::Connection;
 use crate::frames::{Frame, Message};
-use crate::poll::nap;
+use crate::poll::sleep;
 
 /// A connection and its reply inbox.
 pub struct Api {
@@ -20,11 +20,11 @@ pub struct Api {
 }
 
 /// Maximum requests in flight.
-const OUTSTANDING: usize = 100;
+const MAX_IN_FLIGHT: usize = 100;
 /// Retries of temporary errors stop after this long without a successful response.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before retrying after a temporary error.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Api {
     /// # Errors
@@ -39,8 +39,8 @@ impl Api {
     }
 
     /// Sets the response timeout.
-    pub fn limit(&mut self, patience: Duration) -> Result<()> {
-        Ok(self.connection.stream.set_read_timeout(Some(patience))?)
+    pub fn set_timeout(&mut self, timeout: Duration) -> Result<()> {
+        Ok(self.connection.stream.set_read_timeout(Some(timeout))?)
     }
 
     /// Sends a request and waits for its response.
@@ -48,12 +48,12 @@ impl Api {
     /// # Errors
     /// The response is an error, or does not arrive.
     pub fn request(&mut self, subject: &str, body: &Value) -> Result<Value> {
-        let mut answer = None;
-        self.ask(&[(subject.to_owned(), body.clone())], |payload| {
-            answer = Some(serde_json::from_slice(payload)?);
+        let mut response = None;
+        self.pipeline(&[(subject.to_owned(), body.clone())], |payload| {
+            response = Some(serde_json::from_slice(payload)?);
             Ok(())
         })?;
-        answer.context("no response")
+        response.context("no response")
     }
 
     /// Pipelines `requests` and waits for all responses. Returns the number of back-offs after temporary errors.
@@ -61,34 +61,34 @@ impl Api {
     /// # Errors
     /// As [`Self::request`].
     pub fn request_all(&mut self, requests: &[(String, Value)]) -> Result<u64> {
-        self.ask(requests, |_| Ok(()))
+        self.pipeline(requests, |_| Ok(()))
     }
 
     /// Pipelines `requests`, passes each response to `each`, and retries after temporary errors.
-    fn ask(
+    fn pipeline(
         &mut self,
         requests: &[(String, Value)],
         mut each: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<u64> {
         let mut waiting: VecDeque<usize> = (0..requests.len()).collect();
-        let (mut under_way, mut put_off) = (0, 0);
+        let (mut in_flight, mut backoffs) = (0, 0);
         let mut done_at = Instant::now();
-        while under_way + waiting.len() > 0 {
-            while under_way < OUTSTANDING
+        while in_flight + waiting.len() > 0 {
+            while in_flight < MAX_IN_FLIGHT
                 && let Some(index) = waiting.pop_front()
             {
                 self.send(index, &requests[index])?;
-                under_way += 1;
+                in_flight += 1;
             }
             let mut refusal = None;
             self.read(|message| {
-                under_way -= 1;
-                match refuse_error(message.header, message.payload) {
+                in_flight -= 1;
+                match check_response(message.header, message.payload) {
                     Ok(()) => {
                         done_at = Instant::now();
                         each(message.payload)
                     }
-                    Err(error) if is_for_now(message) => {
+                    Err(error) if is_temporary(message) => {
                         waiting.push_back(index(message.subject).context("unsolicited response")?);
                         refusal = Some(error);
                         Ok(())
@@ -97,14 +97,14 @@ impl Api {
                 }
             })?;
             if let Some(error) = refusal {
-                if done_at.elapsed() > PATIENCE {
+                if done_at.elapsed() > RETRY_TIMEOUT {
                     return Err(error);
                 }
-                put_off += 1;
-                nap(PAUSE);
+                backoffs += 1;
+                sleep(RETRY_DELAY);
             }
         }
-        Ok(put_off)
+        Ok(backoffs)
     }
 
     fn send(&mut self, index: usize, (subject, body): &(String, Value)) -> Result<()> {
@@ -144,22 +144,22 @@ fn index(inbox: &[u8]) -> Option<usize> {
 }
 
 /// Whether an error is temporary: a 503, because there is currently no leader or responder.
-fn is_for_now(message: &Message<'_>) -> bool {
-    let answer: Value = serde_json::from_slice(message.payload).unwrap_or_default();
-    answer["error"]["code"] == 503 || message.header.starts_with(b"NATS/1.0 503")
+fn is_temporary(message: &Message<'_>) -> bool {
+    let response: Value = serde_json::from_slice(message.payload).unwrap_or_default();
+    response["error"]["code"] == 503 || message.header.starts_with(b"NATS/1.0 503")
 }
 
 /// Checks a response for an error status or a JSON `error` near its start.
 ///
 /// # Errors
 /// The response is an error.
-pub fn refuse_error(header: &[u8], payload: &[u8]) -> Result<()> {
-    const LOOK_BYTES: usize = 128;
+pub fn check_response(header: &[u8], payload: &[u8]) -> Result<()> {
+    const SCAN_BYTES: usize = 128;
     if header.len() >= 10 && header[9] != b'1' && header.starts_with(b"NATS/1.0 ") {
         let status = header.split(|&byte| byte == b'\r').next().unwrap_or_default();
         bail!("the server answered {}", String::from_utf8_lossy(status));
     }
-    let head = &payload[..payload.len().min(LOOK_BYTES)];
+    let head = &payload[..payload.len().min(SCAN_BYTES)];
     if head.first() == Some(&b'{') && head.windows(8).any(|part| part == b"\"error\":") {
         bail!("the server answered {}", String::from_utf8_lossy(payload));
     }
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_errors_pass() {
+    fn only_503_errors_are_temporary() {
         let message = |header, payload| Message {
             subject: b"_INBOX.api.1-0.17",
             reply: b"",
@@ -179,31 +179,31 @@ mod tests {
             payload,
         };
         let none: &[u8] = b"";
-        assert!(is_for_now(&message(
+        assert!(is_temporary(&message(
             none,
             b"{\"error\":{\"code\":503,\"err_code\":10008}}"
         )));
-        assert!(is_for_now(&message(b"NATS/1.0 503\r\n\r\n", b"")));
-        assert!(!is_for_now(&message(none, b"{\"error\":{\"code\":400}}")));
+        assert!(is_temporary(&message(b"NATS/1.0 503\r\n\r\n", b"")));
+        assert!(!is_temporary(&message(none, b"{\"error\":{\"code\":400}}")));
         assert_eq!(index(message(none, b"").subject), Some(17));
     }
 
     #[test]
-    fn errors_are_told_from_answers() {
+    fn error_responses_are_detected() {
         for (header, payload) in [
             (&b""[..], &b"{\"stream\":\"S\",\"seq\":7}"[..]),
             (b"", b"\"error\": a value that somebody put"),
             (b"NATS/1.0\r\nNats-Sequence: 4\r\n\r\n", b"x"),
             (b"NATS/1.0 100 Idle Heartbeat\r\n\r\n", b""),
         ] {
-            assert!(refuse_error(header, payload).is_ok(), "{header:?} {payload:?}");
+            assert!(check_response(header, payload).is_ok(), "{header:?} {payload:?}");
         }
         for (header, payload) in [
             (&b""[..], &b"{\"type\":\"t\",\"error\":{\"code\":500}}"[..]),
             (b"NATS/1.0 404 Message Not Found\r\n\r\n", b""),
             (b"NATS/1.0 503\r\n\r\n", b""),
         ] {
-            assert!(refuse_error(header, payload).is_err(), "{header:?} {payload:?}");
+            assert!(check_response(header, payload).is_err(), "{header:?} {payload:?}");
         }
     }
 }

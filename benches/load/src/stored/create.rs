@@ -8,14 +8,14 @@ use serde_json::json;
 use super::{Limits, NAME, Stored, Work, subject};
 use crate::report::Streams;
 use crate::stored::api::Api;
-use crate::units::whole_nanoseconds;
+use crate::units::saturating_nanos;
 
 impl Stored {
     pub(super) fn create_streams(&self, api: &mut Api, streams: usize, limits: Limits) -> Result<Streams> {
         ensure!(streams > 0, "at least one stream is required");
         let create = |at: usize, name: String, subject: String| {
             let is_limited = at + limits.unlimited < streams;
-            let max_age = limits.max_age.filter(|_| is_limited).map_or(0, whole_nanoseconds);
+            let max_age = limits.max_age.filter(|_| is_limited).map_or(0, saturating_nanos);
             let max_bytes = limits
                 .max_bytes
                 .filter(|_| is_limited)
@@ -28,7 +28,7 @@ impl Stored {
             (format!("$JS.API.STREAM.CREATE.{name}"), config)
         };
         let requests = match streams {
-            1 => vec![create(0, NAME.to_owned(), self.subject_of_one())],
+            1 => vec![create(0, NAME.to_owned(), self.single_stream_subject())],
             _ => (0..streams)
                 .map(|at| create(at, format!("{NAME}{at}"), subject(at)))
                 .collect(),
@@ -43,7 +43,7 @@ impl Stored {
     }
 
     /// The subject filter of the stream, in a single-stream run.
-    fn subject_of_one(&self) -> String {
+    fn single_stream_subject(&self) -> String {
         match self.work {
             Work::Publish { subjects: 2.., .. } => format!("{NAME}.*"),
             _ => NAME.to_owned(),

@@ -8,28 +8,28 @@ use anyhow::{Context as _, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use super::{NAME, subscribed};
+use super::{NAME, connect_with_inbox};
 use crate::Target;
 use crate::connection::Connection;
 use crate::frames::Frame;
 use crate::meter::Meter;
-use crate::poll::nap;
+use crate::poll::sleep;
 use crate::progress::Progress;
 use crate::report::{Gap, Report};
-use crate::stored::api::{Api, refuse_error};
-use crate::stored::asker::number;
-use crate::units::whole_nanoseconds;
+use crate::stored::api::{Api, check_response};
+use crate::stored::requester::number;
+use crate::units::saturating_nanos;
 
 /// Publishing time before the kill.
-const BEFORE: Duration = Duration::from_secs(1);
+const WARM_UP: Duration = Duration::from_secs(1);
 /// Maximum attempts to connect the publisher to a node that stays a follower.
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 /// A message is resent if it is not acknowledged within this time.
-const RETRY: Duration = Duration::from_millis(250);
+const ACK_TIMEOUT: Duration = Duration::from_millis(250);
 /// Delay before resending a refused message.
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The run fails if a message stays unacknowledged for this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Publishes, kills the stream's leader, keeps publishing for `time`, and reports the longest gap between acknowledgements after
 /// the kill.
@@ -50,15 +50,15 @@ pub fn run(
     progress.begin(&report.work, None);
     // The broker is not metered, because the killed process's usage would be lost.
     let meter = Meter::start(&[])?;
-    let (mut publisher, leader) = apart(api, target, &names, report.payload_bytes, progress)?;
+    let (mut publisher, leader) = connect_to_follower(api, target, &names, report.payload_bytes, progress)?;
     // Publish once more, so that the time spent on the leader query does not count as a gap.
     publisher.publish_until(Instant::now(), progress)?;
-    publisher.longest = Duration::ZERO;
+    publisher.longest_gap = Duration::ZERO;
     kill(target.pid(leader)?)?;
     publisher.publish_until(Instant::now() + time, progress)?;
     report.published = publisher.acknowledged;
     report.gap = Some(Gap {
-        longest_ns: whole_nanoseconds(publisher.longest),
+        longest_ns: saturating_nanos(publisher.longest_gap),
         sent_again: publisher.sent_again,
     });
     meter.stop(publisher.last_at, publisher.acknowledged, report)
@@ -66,26 +66,26 @@ pub fn run(
 
 /// Returns a warmed-up publisher on a follower, and the leader's index. Retries, because a new stream's leadership may still
 /// move.
-fn apart(
+fn connect_to_follower(
     api: &mut Api,
     target: &Target,
     names: &[String],
     payload_bytes: usize,
     progress: &Progress,
 ) -> Result<(Publisher, usize)> {
-    for _ in 0..TRIES {
+    for _ in 0..MAX_ATTEMPTS {
         let first_leader = leader(api, names)?;
-        let place = (0..names.len())
+        let node_index = (0..names.len())
             .find(|&node| node != first_leader)
             .context("no follower node is available")?;
-        let mut publisher = Publisher::connect(target, place, payload_bytes)?;
-        publisher.publish_until(Instant::now() + BEFORE, progress)?;
+        let mut publisher = Publisher::connect(target, node_index, payload_bytes)?;
+        publisher.publish_until(Instant::now() + WARM_UP, progress)?;
         let leader = leader(api, names)?;
-        if leader != place {
+        if leader != node_index {
             return Ok((publisher, leader));
         }
     }
-    bail!("leadership moved to the publisher's node {TRIES} times")
+    bail!("leadership moved to the publisher's node {MAX_ATTEMPTS} times")
 }
 
 /// Returns the index of the node that leads the stream.
@@ -112,13 +112,13 @@ struct Publisher {
     acknowledged: u64,
     sent_again: u64,
     last_at: Instant,
-    longest: Duration,
+    longest_gap: Duration,
 }
 
 impl Publisher {
-    fn connect(target: &Target, place: usize, payload_bytes: usize) -> Result<Self> {
+    fn connect(target: &Target, node_index: usize, payload_bytes: usize) -> Result<Self> {
         let inbox = format!("_INBOX.kill.{}", std::process::id());
-        let connection = subscribed(target, place, &format!("{inbox}.*"))?;
+        let connection = connect_with_inbox(target, node_index, &format!("{inbox}.*"))?;
         Ok(Self {
             connection,
             inbox,
@@ -126,7 +126,7 @@ impl Publisher {
             acknowledged: 0,
             sent_again: 0,
             last_at: Instant::now(),
-            longest: Duration::ZERO,
+            longest_gap: Duration::ZERO,
         })
     }
 
@@ -135,10 +135,10 @@ impl Publisher {
         loop {
             self.publish()?;
             let now = Instant::now();
-            self.longest = self.longest.max(now - self.last_at);
+            self.longest_gap = self.longest_gap.max(now - self.last_at);
             self.last_at = now;
             self.acknowledged += 1;
-            progress.at(self.acknowledged);
+            progress.set_position(self.acknowledged);
             if now > until {
                 return Ok(());
             }
@@ -147,11 +147,11 @@ impl Publisher {
 
     /// Sends the next message, and resends it until it is acknowledged.
     fn publish(&mut self) -> Result<()> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + RECOVERY_TIMEOUT;
         self.send()?;
         while !self.await_acknowledgement()? {
             if Instant::now() > until {
-                bail!("a message was not acknowledged for {PATIENCE:?}");
+                bail!("a message was not acknowledged for {RECOVERY_TIMEOUT:?}");
             }
             self.sent_again += 1;
             self.send()?;
@@ -170,15 +170,15 @@ impl Publisher {
 
     /// Waits for the acknowledgement. Returns false on a refusal or a timeout.
     fn await_acknowledgement(&mut self) -> Result<bool> {
-        let until = Instant::now() + RETRY;
+        let until = Instant::now() + ACK_TIMEOUT;
         let expected = self.acknowledged;
         let Connection { stream, input } = &mut self.connection;
-        let (mut is_there, mut is_refused) = (false, false);
-        while let Some(rest) = until
+        let (mut is_acknowledged, mut is_refused) = (false, false);
+        while let Some(remaining) = until
             .checked_duration_since(Instant::now())
-            .filter(|rest| !rest.is_zero())
+            .filter(|remaining| !remaining.is_zero())
         {
-            stream.set_read_timeout(Some(rest))?;
+            stream.set_read_timeout(Some(remaining))?;
             match input.fill(&*stream) {
                 Ok(()) => {}
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
@@ -190,8 +190,8 @@ impl Publisher {
                 match frame {
                     // Ignore duplicate responses to earlier, resent messages.
                     Frame::Message(message) if number(message.subject) == Some(expected) => {
-                        match refuse_error(message.header, message.payload) {
-                            Ok(()) => is_there = true,
+                        match check_response(message.header, message.payload) {
+                            Ok(()) => is_acknowledged = true,
                             Err(_) => is_refused = true,
                         }
                     }
@@ -200,11 +200,11 @@ impl Publisher {
                 }
                 Ok(())
             })?;
-            if is_there {
+            if is_acknowledged {
                 return Ok(true);
             }
             if is_refused {
-                nap(PAUSE);
+                sleep(RETRY_DELAY);
                 return Ok(false);
             }
         }

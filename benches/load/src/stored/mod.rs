@@ -1,14 +1,14 @@
 //! JetStream benchmarks. Publishing counts only acknowledged messages.
 
 pub(crate) mod api;
-mod asker;
-mod asks;
+mod closed_loop;
 mod create;
-mod hold;
+mod idle;
 mod kill;
-mod paced;
+mod open_loop;
 mod pull;
 mod replay;
+mod requester;
 mod title;
 
 use std::time::Duration;
@@ -18,13 +18,13 @@ use anyhow::{Result, bail};
 use crate::Target;
 use crate::connection::Connection;
 use crate::meter::Meter;
-use crate::poll::nap;
+use crate::poll::sleep;
 use crate::progress::Progress;
 use crate::publish::Stop;
 use crate::report::{Report, Unit};
 use crate::stored::api::Api;
-use crate::stored::asks::{Asks, Subjects};
-use crate::stored::paced::Paced;
+use crate::stored::closed_loop::{ClosedLoop, Subjects};
+use crate::stored::open_loop::OpenLoop;
 use crate::units::{parse_bytes, parse_duration};
 
 /// A benchmark on streams or a key-value bucket.
@@ -46,7 +46,7 @@ pub enum Work {
     /// Publish round-robin to `streams` streams, or to `subjects` subjects of one stream.
     Publish {
         publishers: usize,
-        drive: Drive,
+        pacing: Pacing,
         streams: usize,
         subjects: usize,
         limits: Limits,
@@ -72,7 +72,7 @@ pub enum Work {
 
 /// The pacing of publishers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Drive {
+pub enum Pacing {
     /// Closed loop: each publisher keeps this many messages in flight.
     Outstanding(usize),
     /// Open loop: this many messages per second, over all publishers.
@@ -97,10 +97,10 @@ pub struct Limits {
 const NAME: &str = "bench";
 const CONSUMER: &str = "bench";
 /// Pause after creating many streams, to keep the broker's follow-up work out of the measurement.
-const SETTLE: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// Number of connections that preload a stream for the read benchmarks.
-const FILLERS: usize = 4;
-const FILL_OUTSTANDING: usize = 500;
+const PRELOAD_CONNECTIONS: usize = 4;
+const PRELOAD_OUTSTANDING: usize = 500;
 
 impl Stored {
     /// Runs the benchmark once.
@@ -118,7 +118,7 @@ impl Stored {
         match self.work {
             Work::Publish {
                 publishers,
-                drive,
+                pacing,
                 streams,
                 subjects,
                 limits,
@@ -126,13 +126,13 @@ impl Stored {
                 let created = self.create_streams(&mut api, streams, limits)?;
                 report.streams = Some(created).filter(|created| created.created > 1);
                 if streams > 1 {
-                    nap(SETTLE);
+                    sleep(SETTLE_TIME);
                 }
                 let subjects = match streams.max(subjects) {
                     1 => Subjects::new([NAME.to_owned()]),
                     many => Subjects::new((0..many).map(subject)),
                 };
-                self.publish(target, publishers, drive, subjects, progress, &mut report)?;
+                self.publish(target, publishers, pacing, subjects, progress, &mut report)?;
             }
             Work::Put {
                 clients,
@@ -141,9 +141,10 @@ impl Stored {
                 at_random,
             } => {
                 self.create_bucket(&mut api)?;
-                let mut asks = self.asks(clients, outstanding, put_subjects(keys), self.payload_bytes);
-                asks.at_random = at_random;
-                asks.measure(target, self.stop, progress, &mut report)?;
+                let mut closed_loop =
+                    self.closed_loop(clients, outstanding, put_subjects(keys), self.payload_bytes);
+                closed_loop.at_random = at_random;
+                closed_loop.measure(target, self.stop, progress, &mut report)?;
             }
             Work::Get { clients, keys } => {
                 self.create_bucket(&mut api)?;
@@ -151,8 +152,8 @@ impl Stored {
                 self.fill(target, 1, put_subjects(keys), keys as u64)?;
                 report.unit = Unit::Request;
                 let subjects = (0..keys).map(|key| format!("$JS.API.DIRECT.GET.KV_{NAME}.$KV.{NAME}.{key}"));
-                let asks = self.asks(clients, 1, Subjects::new(subjects), 0);
-                asks.measure(target, self.stop, progress, &mut report)?;
+                let closed_loop = self.closed_loop(clients, 1, Subjects::new(subjects), 0);
+                closed_loop.measure(target, self.stop, progress, &mut report)?;
             }
             Work::Replay { messages } => {
                 self.prepare(target, &mut api, messages)?;
@@ -176,8 +177,8 @@ impl Stored {
                 report.unit = Unit::Stream;
                 progress.begin("creating", None);
                 report.streams = Some(self.create_streams(&mut api, streams, Limits::default())?);
-                nap(SETTLE);
-                hold::run(target, streams, time, progress, &mut report)?;
+                sleep(SETTLE_TIME);
+                idle::run(target, streams, time, progress, &mut report)?;
             }
             Work::KillLeader => {
                 let time = self.time()?;
@@ -192,16 +193,16 @@ impl Stored {
         &self,
         target: &Target,
         publishers: usize,
-        drive: Drive,
+        pacing: Pacing,
         subjects: Subjects,
         progress: &Progress,
         report: &mut Report,
     ) -> Result<()> {
-        match drive {
-            Drive::Outstanding(outstanding) => self
-                .asks(publishers, outstanding, subjects, self.payload_bytes)
+        match pacing {
+            Pacing::Outstanding(outstanding) => self
+                .closed_loop(publishers, outstanding, subjects, self.payload_bytes)
                 .measure(target, self.stop, progress, report),
-            Drive::Rate(rate) => Paced {
+            Pacing::Rate(rate) => OpenLoop {
                 publishers,
                 rate,
                 subjects,
@@ -219,8 +220,14 @@ impl Stored {
         }
     }
 
-    fn asks(&self, connections: usize, outstanding: usize, subjects: Subjects, body_bytes: usize) -> Asks {
-        Asks {
+    fn closed_loop(
+        &self,
+        connections: usize,
+        outstanding: usize,
+        subjects: Subjects,
+        body_bytes: usize,
+    ) -> ClosedLoop {
+        ClosedLoop {
             connections,
             outstanding,
             subjects,
@@ -232,12 +239,17 @@ impl Stored {
     /// Creates a stream and preloads it with `messages` messages.
     fn prepare(&self, target: &Target, api: &mut Api, messages: u64) -> Result<()> {
         self.create_streams(api, 1, Limits::default())?;
-        self.fill(target, FILLERS, Subjects::new([NAME.to_owned()]), messages)
+        self.fill(
+            target,
+            PRELOAD_CONNECTIONS,
+            Subjects::new([NAME.to_owned()]),
+            messages,
+        )
     }
 
     fn fill(&self, target: &Target, fillers: usize, subjects: Subjects, messages: u64) -> Result<()> {
-        let asks = self.asks(fillers, FILL_OUTSTANDING, subjects, self.payload_bytes);
-        asks.send_exactly(target, messages)
+        let closed_loop = self.closed_loop(fillers, PRELOAD_OUTSTANDING, subjects, self.payload_bytes);
+        closed_loop.send_exactly(target, messages)
     }
 }
 
@@ -250,8 +262,8 @@ fn put_subjects(keys: usize) -> Subjects {
 }
 
 /// Opens connection `index` and subscribes it to `inbox`.
-fn subscribed(target: &Target, index: usize, inbox: &str) -> Result<Connection> {
+fn connect_with_inbox(target: &Target, index: usize, inbox: &str) -> Result<Connection> {
     let mut connection = Connection::open(target.address(index), format!("SUB {inbox} 1\r\n").as_bytes())?;
-    connection.input.grow(crate::input::LISTEN_BYTES);
+    connection.input.grow(crate::input::LARGE_INPUT_BYTES);
     Ok(connection)
 }

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde_json::json;
 
-use super::{CONSUMER, NAME, subscribed};
+use super::{CONSUMER, NAME, connect_with_inbox};
 use crate::Target;
 use crate::connection::Connection;
+use crate::counters::STALL_TIMEOUT;
 use crate::frames::Frame;
-use crate::gauge::PATIENCE;
 use crate::poll::{Interest, Poll};
 use crate::progress::Progress;
 use crate::stored::api::Api;
@@ -33,13 +33,13 @@ pub fn create(api: &mut Api) -> Result<()> {
 
 /// Receives `messages` messages, and returns the time when the server had received all acknowledgements.
 pub fn run(target: &Target, clients: usize, messages: u64, progress: &Progress) -> Result<Instant> {
-    const STEP: Duration = Duration::from_millis(100);
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
     ensure!(clients > 0, "at least one pull client is required");
     let mut poll = Poll::new()?;
     let mut pullers = Vec::with_capacity(clients);
     for index in 0..clients {
         let inbox = format!("_INBOX.pull.{}.{index}", std::process::id());
-        let connection = subscribed(target, index, &inbox)?;
+        let connection = connect_with_inbox(target, index, &inbox)?;
         connection.stream.set_nonblocking(true)?;
         poll.add(&connection.stream, index, Interest::Read)?;
         let mut puller = Puller::new(connection, &inbox);
@@ -49,16 +49,16 @@ pub fn run(target: &Target, clients: usize, messages: u64, progress: &Progress) 
     let (mut seen, mut last) = (0, Instant::now());
     while seen < messages {
         let before = seen;
-        for ready in poll.wait(STEP)? {
+        for ready in poll.wait(POLL_INTERVAL)? {
             seen += pullers[ready.index].read()?;
         }
         if seen > before {
             last = Instant::now();
-            progress.at(seen);
-        } else if last.elapsed() > PATIENCE {
-            let said: Vec<_> = pullers.iter().map(|puller| &*puller.last_status).collect();
+            progress.set_position(seen);
+        } else if last.elapsed() > STALL_TIMEOUT {
+            let statuses: Vec<_> = pullers.iter().map(|puller| &*puller.last_status).collect();
             bail!(
-                "{} messages are missing and none arrived for {PATIENCE:?}; server status: {said:?}",
+                "{} messages are missing and none arrived for {STALL_TIMEOUT:?}; server status: {statuses:?}",
                 messages - seen
             );
         }

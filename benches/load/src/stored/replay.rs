@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
-use super::{CONSUMER, NAME, subscribed};
+use super::{CONSUMER, NAME, connect_with_inbox};
 use crate::Target;
 use crate::connection::Connection;
 use crate::frames::{Frame, Message};
@@ -17,7 +17,7 @@ use crate::stored::api::Api;
 /// Reads `messages` messages, and returns the time when the last arrived.
 pub fn run(api: &mut Api, target: &Target, messages: u64, progress: &Progress) -> Result<Instant> {
     let inbox = format!("_INBOX.replay.{}", std::process::id());
-    let mut connection = subscribed(target, 0, &inbox)?;
+    let mut connection = connect_with_inbox(target, 0, &inbox)?;
     let request = json!({
         "stream_name": NAME,
         "config": {
@@ -36,7 +36,7 @@ pub fn run(api: &mut Api, target: &Target, messages: u64, progress: &Progress) -
         input.drain(|frame| {
             match frame {
                 Frame::Message(message) if message.header.starts_with(b"NATS/1.0 100") => {
-                    answer_control(&message, &mut out);
+                    reply_to_flow_control(&message, &mut out);
                 }
                 Frame::Message(message) => {
                     seen += 1;
@@ -52,13 +52,13 @@ pub fn run(api: &mut Api, target: &Target, messages: u64, progress: &Progress) -
             (&*stream).write_all(&out)?;
             out.clear();
         }
-        progress.at(seen);
+        progress.set_position(seen);
     }
     Ok(Instant::now())
 }
 
 /// Replies to a flow control request, or to a heartbeat that reports a stalled consumer.
-fn answer_control(message: &Message<'_>, out: &mut Vec<u8>) {
+fn reply_to_flow_control(message: &Message<'_>, out: &mut Vec<u8>) {
     const STALLED: &[u8] = b"Nats-Consumer-Stalled: ";
     let stalled = message
         .header
@@ -84,13 +84,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sequence_stands_in_the_reply() {
+    fn sequence_is_parsed_from_the_reply_subject() {
         assert_eq!(sequence(b"$JS.ACK.S.C.1.42.7.1700000000000000000.3"), Some(42));
         assert_eq!(sequence(b"a.b"), None);
     }
 
     #[test]
-    fn flow_control_is_answered_where_it_asks() {
+    fn flow_control_requests_and_stalled_heartbeats_get_replies() {
         let message = |header, reply| Message {
             subject: b"",
             reply,
@@ -98,11 +98,11 @@ mod tests {
             payload: b"",
         };
         let mut out = Vec::new();
-        answer_control(
+        reply_to_flow_control(
             &message(b"NATS/1.0 100 FlowControl Request\r\n\r\n", b"$JS.FC.x"),
             &mut out,
         );
-        answer_control(
+        reply_to_flow_control(
             &message(
                 b"NATS/1.0 100 Idle Heartbeat\r\nNats-Last-Consumer: 1\r\n\r\n",
                 b"",
@@ -110,7 +110,7 @@ mod tests {
             &mut out,
         );
         let stalled = b"NATS/1.0 100 Idle Heartbeat\r\nNats-Consumer-Stalled: $JS.FC.y\r\n\r\n";
-        answer_control(&message(stalled, b""), &mut out);
+        reply_to_flow_control(&message(stalled, b""), &mut out);
         assert_eq!(out, b"PUB $JS.FC.x 0\r\n\r\nPUB $JS.FC.y 0\r\n\r\n");
     }
 }

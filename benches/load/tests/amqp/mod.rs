@@ -5,13 +5,13 @@ mod stub;
 use std::time::Duration;
 
 use mainstem_load::Stop;
-use mainstem_load::amqp::{Flow, Hold, Kind, Steps};
+use mainstem_load::amqp::{ConfirmLatency, Flow, IdleQueues, QueueSpec};
 use mainstem_load::progress::Progress;
 
 use self::stub::Fault;
 
-fn kind() -> Kind {
-    Kind {
+fn queue_spec() -> QueueSpec {
+    QueueSpec {
         name: "test".to_owned(),
         is_transient: false,
         queue_type: Some("quorum".to_owned()),
@@ -22,7 +22,7 @@ fn flow(queues: usize, is_fanout: bool, window: u32) -> Flow {
     Flow {
         queues,
         is_fanout,
-        kind: kind(),
+        spec: queue_spec(),
         window,
         is_auto_ack: false,
         payload_bytes: 100,
@@ -54,7 +54,7 @@ fn every_delivery_is_counted() {
 }
 
 #[test]
-fn what_the_broker_says_is_repeated() {
+fn broker_errors_are_reported() {
     assert_eq!(
         error_of(Fault::RefuseLogin),
         "authentication failed: waiting for connection.tune: the broker refused: ACCESS_REFUSED"
@@ -63,28 +63,32 @@ fn what_the_broker_says_is_repeated() {
         error_of(Fault::Nack),
         "publishing: the broker rejected a message (basic.nack)"
     );
-    let text = error_of(Fault::CutConsumer);
+    let text = error_of(Fault::DisconnectConsumer);
     assert!(text.starts_with("consumer "), "{text}");
 }
 
 #[test]
 fn each_confirm_is_timed() {
-    let steps = Steps {
-        kind: kind(),
+    let confirm_latency = ConfirmLatency {
+        spec: queue_spec(),
         payload_bytes: 1,
         stop: Stop::AfterMessages(50),
     };
-    let report = steps.run(&stub::start(Fault::None), &Progress::hidden()).unwrap();
+    let report = confirm_latency
+        .run(&stub::start(Fault::None), &Progress::hidden())
+        .unwrap();
     assert_eq!((report.count, report.latency.unwrap().samples), (50, 50));
 }
 
 #[test]
-fn queues_are_made_and_deleted() {
-    let hold = Hold {
+fn idle_queues_are_declared_and_deleted() {
+    let idle_queues = IdleQueues {
         queues: 600,
-        kind: kind(),
+        spec: queue_spec(),
         duration: Duration::from_millis(10),
     };
-    let report = hold.run(&stub::start(Fault::None), &Progress::hidden()).unwrap();
+    let report = idle_queues
+        .run(&stub::start(Fault::None), &Progress::hidden())
+        .unwrap();
     assert_eq!((report.idle.unwrap().held, report.lost), (600, 0));
 }

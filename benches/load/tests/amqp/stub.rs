@@ -20,7 +20,7 @@ pub enum Fault {
     None,
     RefuseLogin,
     /// Consumers are disconnected at their first delivery.
-    CutConsumer,
+    DisconnectConsumer,
     /// Publishes are answered with `basic.nack`.
     Nack,
 }
@@ -76,12 +76,12 @@ impl Client {
             mechanisms: b"PLAIN",
             locales: b"en_US",
         };
-        self.say(0, start)?;
+        self.send_method(0, start)?;
         let (mut data, mut piece) = (Vec::new(), [0; 4096]);
         loop {
             while let Parsed::Frame(frame, len) = parse(&data, 1 << 20).unwrap() {
                 match frame.kind {
-                    FrameKind::Method => self.answer(&Method::parse(frame.payload).unwrap())?,
+                    FrameKind::Method => self.handle_method(&Method::parse(frame.payload).unwrap())?,
                     FrameKind::Header => {
                         self.publish.2 = u64::from_be_bytes(frame.payload[4..12].try_into().unwrap());
                     }
@@ -100,13 +100,13 @@ impl Client {
         }
     }
 
-    fn say<'a>(&self, channel: u16, method: impl Into<Method<'a>>) -> Option<()> {
+    fn send_method<'a>(&self, channel: u16, method: impl Into<Method<'a>>) -> Option<()> {
         let mut out = Vec::new();
         encode::method(&mut out, channel, method);
         (&self.stream).write_all(&out).ok()
     }
 
-    fn answer(&mut self, method: &Method<'_>) -> Option<()> {
+    fn handle_method(&mut self, method: &Method<'_>) -> Option<()> {
         let queues = Arc::clone(&self.queues);
         let mut queues = queues.lock();
         match method {
@@ -117,7 +117,7 @@ impl Client {
                     class_id: 0,
                     method_id: 0,
                 };
-                self.say(0, close)
+                self.send_method(0, close)
             }
             Method::ConnectionStartOk(_) => {
                 let tune = ConnectionTune {
@@ -125,13 +125,13 @@ impl Client {
                     frame_max: 131_072,
                     heartbeat: 60,
                 };
-                self.say(0, tune)
+                self.send_method(0, tune)
             }
-            Method::ConnectionOpen(_) => self.say(0, ConnectionOpenOk { known_hosts: "" }),
-            Method::ChannelOpen(_) => self.say(1, ChannelOpenOk { channel_id: b"" }),
-            Method::ExchangeDeclare(_) => self.say(1, ExchangeDeclareOk {}),
-            Method::ExchangeDelete(_) => self.say(1, ExchangeDeleteOk {}),
-            Method::QueueBind(_) => self.say(1, QueueBindOk {}),
+            Method::ConnectionOpen(_) => self.send_method(0, ConnectionOpenOk { known_hosts: "" }),
+            Method::ChannelOpen(_) => self.send_method(1, ChannelOpenOk { channel_id: b"" }),
+            Method::ExchangeDeclare(_) => self.send_method(1, ExchangeDeclareOk {}),
+            Method::ExchangeDelete(_) => self.send_method(1, ExchangeDeleteOk {}),
+            Method::QueueBind(_) => self.send_method(1, QueueBindOk {}),
             Method::QueueDeclare(declare) => {
                 queues.insert(declare.queue.to_owned(), None);
                 let declared = QueueDeclareOk {
@@ -139,7 +139,7 @@ impl Client {
                     message_count: 0,
                     consumer_count: 0,
                 };
-                self.say(1, declared)
+                self.send_method(1, declared)
             }
             Method::QueueDelete(delete) => {
                 assert!(
@@ -147,17 +147,17 @@ impl Client {
                     "{} is no queue",
                     delete.queue
                 );
-                self.say(1, QueueDeleteOk { message_count: 0 })
+                self.send_method(1, QueueDeleteOk { message_count: 0 })
             }
-            Method::BasicQos(_) => self.say(1, BasicQosOk {}),
+            Method::BasicQos(_) => self.send_method(1, BasicQosOk {}),
             Method::BasicConsume(consume) => {
                 let reader = self.stream.try_clone().ok()?;
                 *queues.get_mut(consume.queue).unwrap() = Some((reader, 0));
-                self.say(1, BasicConsumeOk { consumer_tag: "c" })
+                self.send_method(1, BasicConsumeOk { consumer_tag: "c" })
             }
             Method::ConfirmSelect(_) => {
                 self.confirms = Some(0);
-                self.say(1, ConfirmSelectOk {})
+                self.send_method(1, ConfirmSelectOk {})
             }
             Method::BasicPublish(publish) => {
                 let text = |bytes: &ShortBytes<'_>| String::from_utf8(bytes.0.to_vec()).unwrap();
@@ -194,7 +194,7 @@ impl Client {
                 out.extend_from_slice(&[&head, piece, encode::END].concat());
             }
             // Errors only mean that the client has disconnected.
-            if self.fault == Fault::CutConsumer {
+            if self.fault == Fault::DisconnectConsumer {
                 let _ = reader.shutdown(Shutdown::Both);
             }
             let _ = reader.write_all(&out);
@@ -205,7 +205,7 @@ impl Client {
         *count += 1;
         let delivery_tag = *count;
         match self.fault {
-            Fault::Nack => self.say(
+            Fault::Nack => self.send_method(
                 1,
                 BasicNack {
                     delivery_tag,
@@ -213,7 +213,7 @@ impl Client {
                     requeue: false,
                 },
             ),
-            _ => self.say(
+            _ => self.send_method(
                 1,
                 BasicAck {
                     delivery_tag,

@@ -44,7 +44,7 @@ fn every_delivery_is_counted() {
 }
 
 #[test]
-fn a_refusal_is_repeated() {
+fn connack_refusal_is_reported() {
     assert_eq!(
         error_of(&flow(1, 1, Qos::AtMostOnce), &stub::start(Fault::RefuseLogin)),
         "the broker refused the connection: not authorized (CONNACK with code 5)"
@@ -52,7 +52,7 @@ fn a_refusal_is_repeated() {
 }
 
 #[test]
-fn a_port_where_nobody_listens_is_named() {
+fn connect_error_names_the_address() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -66,9 +66,9 @@ fn a_port_where_nobody_listens_is_named() {
 }
 
 #[test]
-fn a_subscriber_that_is_cut_ends_the_run() {
+fn disconnected_subscriber_fails_the_run() {
     for qos in [Qos::AtMostOnce, Qos::AtLeastOnce] {
-        let text = error_of(&flow(1, 2, qos), &stub::start(Fault::CutSubscriber));
+        let text = error_of(&flow(1, 2, qos), &stub::start(Fault::DisconnectSubscriber));
         assert!(text.starts_with("subscriber "), "{text}");
     }
 }

@@ -16,7 +16,7 @@ pub enum Fault {
     /// CONNECT is answered with "not authorized".
     RefuseLogin,
     /// Subscribers are disconnected at their first delivery.
-    CutSubscriber,
+    DisconnectSubscriber,
 }
 
 /// Subscribers by topic. All writes to subscribers happen under this lock.
@@ -46,7 +46,7 @@ fn serve(mut stream: &TcpStream, subscribers: &Subscribers, fault: Fault) -> Opt
     loop {
         let packet = read_packet(&mut input)?;
         let (first, body) = (packet[0], &packet[2..]);
-        let answer = |first| [first, 2, body[0], body[1]];
+        let ack = |first| [first, 2, body[0], body[1]];
         match first >> 4 {
             1 if fault == Fault::RefuseLogin => stream.write_all(b"\x20\x02\x00\x05").ok()?,
             1 => stream.write_all(b"\x20\x02\x00\x00").ok()?,
@@ -61,9 +61,9 @@ fn serve(mut stream: &TcpStream, subscribers: &Subscribers, fault: Fault) -> Opt
             }
             5 => {
                 let _lock = subscribers.lock();
-                stream.write_all(&answer(0x62)).ok()?;
+                stream.write_all(&ack(0x62)).ok()?;
             }
-            6 => stream.write_all(&answer(0x70)).ok()?,
+            6 => stream.write_all(&ack(0x70)).ok()?,
             8 => {
                 let (topic, qos) = body[4..].split_at(body[3].into());
                 let mut subscribers = subscribers.lock();
@@ -92,7 +92,7 @@ fn publish(subscribers: &Subscribers, topic: &[u8], packet: &[u8], fault: Fault)
     let subscribers = subscribers.lock();
     for mut stream in subscribers.get(topic).into_iter().flatten() {
         // Errors only mean that the client has disconnected.
-        if fault == Fault::CutSubscriber {
+        if fault == Fault::DisconnectSubscriber {
             let _ = stream.shutdown(Shutdown::Both);
         }
         let _ = stream.write_all(packet);

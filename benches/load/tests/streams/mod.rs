@@ -7,7 +7,7 @@ use std::time::Duration;
 use mainstem_load::flow::{Flow, Subjects, WINDOW_BYTES};
 use mainstem_load::progress::Progress;
 use mainstem_load::report::Report;
-use mainstem_load::stored::{Drive, Limits, Stored, Work};
+use mainstem_load::stored::{Limits, Pacing, Stored, Work};
 use mainstem_load::{Background, Stop, Target};
 
 use crate::stub::{self, Fault};
@@ -23,10 +23,10 @@ fn run(work: Work, stop: Stop, target: &Target) -> Report {
     stored.run(target, &Progress::hidden()).unwrap()
 }
 
-fn publish(drive: Drive, streams: usize) -> Work {
+fn publish(pacing: Pacing, streams: usize) -> Work {
     Work::Publish {
         publishers: 4,
-        drive,
+        pacing,
         streams,
         subjects: 1,
         limits: Limits::default(),
@@ -36,7 +36,7 @@ fn publish(drive: Drive, streams: usize) -> Work {
 #[test]
 fn acknowledged_messages_are_counted_on_all_nodes() {
     let target = stub::start_nodes(3, Fault::None);
-    let work = publish(Drive::Outstanding(50), 1);
+    let work = publish(Pacing::Outstanding(50), 1);
     let report = run(work, Stop::AfterMessages(500), &target);
     assert_eq!((report.published, report.count, report.lost), (2000, 2000, 0));
     assert_eq!(report.broker.unwrap().nodes, 3);
@@ -46,7 +46,7 @@ fn acknowledged_messages_are_counted_on_all_nodes() {
 #[test]
 fn a_fixed_rate_is_kept() {
     let target = stub::start_nodes(3, Fault::None);
-    let work = publish(Drive::Rate(2000), 20);
+    let work = publish(Pacing::Rate(2000), 20);
     let report = run(work, Stop::After(Duration::from_millis(500)), &target);
     assert_eq!((report.published, report.count, report.lost), (1000, 1000, 0));
     assert!(report.seconds > 0.45, "{report}");
@@ -56,9 +56,9 @@ fn a_fixed_rate_is_kept() {
 }
 
 #[test]
-fn what_is_refused_or_not_answered_is_lost() {
+fn refused_and_unacknowledged_publishes_count_as_lost() {
     let target = stub::start(Fault::LoseStored);
-    let work = publish(Drive::Rate(10_000), 1);
+    let work = publish(Pacing::Rate(10_000), 1);
     let report = run(work, Stop::AfterMessages(25), &target);
     assert_eq!((report.published, report.count, report.lost), (100, 80, 20));
     let refused = report.refused.unwrap();
@@ -76,7 +76,7 @@ fn streams_are_held() {
 }
 
 #[test]
-fn every_node_hears_a_publisher() {
+fn subscribers_on_all_nodes_receive_every_message() {
     let flow = Flow {
         publishers: 1,
         subscribers: 7,
@@ -133,8 +133,8 @@ fn the_process_that_leads_is_killed_and_the_gap_measured() {
 }
 
 #[test]
-fn a_stream_that_can_not_be_made_yet_is_made_later() {
-    let target = stub::start(Fault::PutOff);
+fn stream_creation_is_retried_after_temporary_errors() {
+    let target = stub::start(Fault::TemporaryApiError);
     let work = Work::Hold { streams: 250 };
     let report = run(work, Stop::After(Duration::from_millis(100)), &target);
     let streams = report.streams.unwrap();

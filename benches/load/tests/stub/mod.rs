@@ -17,11 +17,11 @@ pub enum Fault {
     /// CONNECT is answered with an error.
     RefuseLogin,
     /// Subscribers are disconnected at their first delivery.
-    CutSubscriber,
+    DisconnectSubscriber,
     /// One in ten stream publishes is refused, and another is not acknowledged.
     LoseStored,
     /// One in ten API requests fails with a temporary error.
-    PutOff,
+    TemporaryApiError,
 }
 
 /// State shared by all nodes.
@@ -29,7 +29,7 @@ pub enum Fault {
 struct Shared {
     subscribers: HashMap<String, Vec<(String, TcpStream)>>,
     /// Number of stream publishes and API requests received.
-    taken: u64,
+    received: u64,
 }
 
 /// Starts a server that lives as long as the test's process.
@@ -102,7 +102,7 @@ impl Session {
                     input.read_exact(&mut payload).ok()?;
                     let reply = if words.len() == 4 { words[2] } else { "" };
                     self.publish(words[1], reply, &payload)?;
-                    self.answer(words[1], reply)?;
+                    self.respond(words[1], reply)?;
                 }
                 _ => {}
             }
@@ -127,7 +127,7 @@ impl Session {
     }
 
     /// Responds to JetStream API requests, and acknowledges publishes to the `bench` stream.
-    fn answer(&self, subject: &str, reply: &str) -> Option<()> {
+    fn respond(&self, subject: &str, reply: &str) -> Option<()> {
         let is_request = subject.starts_with("$JS.API.") && !reply.is_empty();
         let is_stored = subject == "bench" || subject.starts_with("bench.");
         if !is_request && !is_stored {
@@ -135,20 +135,20 @@ impl Session {
         }
         let number = self.count();
         let refusal = "{\"error\":{\"code\":503}}".to_owned();
-        let answer = match (self.fault, number % 10) {
-            (Fault::PutOff, 4) if is_request => refusal,
+        let response = match (self.fault, number % 10) {
+            (Fault::TemporaryApiError, 4) if is_request => refusal,
             (Fault::LoseStored, 4) if is_stored => refusal,
             (Fault::LoseStored, 9) if is_stored => return Some(()),
             _ if is_request => format!("{{\"cluster\":{{\"leader\":\"n{}\"}}}}", self.leader),
             _ => format!("{{\"stream\":\"bench\",\"seq\":{number}}}"),
         };
-        self.publish(reply, "", format!("{answer}\r\n").as_bytes())
+        self.publish(reply, "", format!("{response}\r\n").as_bytes())
     }
 
     fn count(&self) -> u64 {
         let mut shared = self.shared.lock();
-        shared.taken += 1;
-        shared.taken
+        shared.received += 1;
+        shared.received
     }
 
     fn publish(&self, subject: &str, reply: &str, payload: &[u8]) -> Option<()> {
@@ -156,7 +156,7 @@ impl Session {
         let wildcard = subject.rsplit_once('.').map(|(parent, _)| format!("{parent}.*"));
         for key in [Some(subject.to_owned()), wildcard].into_iter().flatten() {
             for (id, stream) in shared.subscribers.get_mut(&key).into_iter().flatten() {
-                if self.fault == Fault::CutSubscriber {
+                if self.fault == Fault::DisconnectSubscriber {
                     stream.shutdown(Shutdown::Both).ok()?;
                 }
                 let reply = if reply.is_empty() {

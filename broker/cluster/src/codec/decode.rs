@@ -1,9 +1,11 @@
 //! Decodes link messages into records.
 
 use bytes::Bytes;
-use mainstem_core::{Entry, PeerMessage, PeerOrigin, PeerRun, Run, Span, Wanted};
+use mainstem_core::{Entry, PeerInterest, PeerMessage, PeerOrigin, PeerRun, Run, Span};
 
-use super::{ACCOUNT, FORWARD, NOBODY, RUN, URLS, VERSION, WANTED, WEBSOCKET_URLS, WHOLE, flag};
+use super::{
+    ACCOUNT, FORWARD, INTEREST, INTEREST_COMPLETE, NO_RESPONDERS, RUN, URLS, VERSION, WEBSOCKET_URLS, flag,
+};
 
 /// One decoded record from a peer.
 pub(crate) enum Record<'a> {
@@ -13,7 +15,7 @@ pub(crate) enum Record<'a> {
     /// The peer's WebSocket client URLs.
     WebsocketUrls(Vec<String>),
     /// The peer has sent its full interest since opening the link.
-    Whole,
+    InterestComplete,
 }
 
 /// The reason that a peer's message could not be decoded.
@@ -22,26 +24,26 @@ pub(crate) enum Malformed {
     #[error("peer uses protocol version {0}, but this node uses {VERSION}")]
     Version(u8),
     #[error("unexpected end of data")]
-    Cut,
+    Truncated,
     #[error("integer out of range")]
-    Number,
+    IntegerRange,
     #[error("name is not valid UTF-8")]
-    Text,
+    InvalidUtf8,
     #[error("unknown record type {0}")]
-    Kind(u8),
+    UnknownKind(u8),
     #[error("header length exceeds the body length")]
-    Headers,
+    HeaderLength,
     #[error("unexpected trailing bytes")]
-    More,
+    TrailingBytes,
 }
 
 /// Bodies of at least this size are not copied: recipients hold references into the received message.
 const LARGE_BODY_BYTES: usize = 16 << 10;
 /// Maximum elements preallocated for a count supplied by a peer.
-const MAX_ROOM: usize = 1024;
+const MAX_PREALLOCATED: usize = 1024;
 
 /// Passes each record of a message to `on_record`, stopping at the first malformed one.
-pub(crate) fn decode(message: &Bytes, take: &mut dyn FnMut(Record<'_>)) -> Result<(), Malformed> {
+pub(crate) fn decode(message: &Bytes, on_record: &mut dyn FnMut(Record<'_>)) -> Result<(), Malformed> {
     let mut reader = Reader::new(message)?;
     let mut account = "";
     let mut entries = Vec::new();
@@ -51,7 +53,7 @@ pub(crate) fn decode(message: &Bytes, take: &mut dyn FnMut(Record<'_>)) -> Resul
                 account = reader.text()?;
                 continue;
             }
-            WANTED => Record::Message(PeerMessage::Wanted(reader.wanted(account)?)),
+            INTEREST => Record::Message(PeerMessage::Interest(reader.interest(account)?)),
             RUN => Record::Message(PeerMessage::Run(reader.run(account, message, &mut entries)?)),
             FORWARD => {
                 let channel = reader.byte()?;
@@ -65,31 +67,31 @@ pub(crate) fn decode(message: &Bytes, take: &mut dyn FnMut(Record<'_>)) -> Resul
                     run,
                 })
             }
-            NOBODY => Record::Message(PeerMessage::Nobody {
-                origin: reader.some_origin()?,
+            NO_RESPONDERS => Record::Message(PeerMessage::NoResponders {
+                origin: reader.required_origin()?,
                 subject: reader.string()?,
                 reply: reader.string()?,
             }),
             URLS => Record::Urls(reader.urls()?),
             WEBSOCKET_URLS => Record::WebsocketUrls(reader.urls()?),
-            WHOLE => Record::Whole,
-            kind => return Err(Malformed::Kind(kind)),
+            INTEREST_COMPLETE => Record::InterestComplete,
+            kind => return Err(Malformed::UnknownKind(kind)),
         };
-        take(record);
+        on_record(record);
     }
     Ok(())
 }
 
 /// Reads what [`super::encode`] writes.
 pub(super) struct Reader<'a> {
-    whole: &'a [u8],
-    at: usize,
+    input: &'a [u8],
+    position: usize,
 }
 
 impl<'a> Reader<'a> {
     /// Checks the version byte and positions the reader after it.
-    pub(super) fn new(whole: &'a [u8]) -> Result<Self, Malformed> {
-        let mut reader = Self { whole, at: 0 };
+    pub(super) fn new(input: &'a [u8]) -> Result<Self, Malformed> {
+        let mut reader = Self { input, position: 0 };
         match reader.byte()? {
             VERSION => Ok(reader),
             other => Err(Malformed::Version(other)),
@@ -97,79 +99,79 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.at >= self.whole.len()
+        self.position >= self.input.len()
     }
 
     pub(super) fn byte(&mut self) -> Result<u8, Malformed> {
-        let byte = *self.whole.get(self.at).ok_or(Malformed::Cut)?;
-        self.at += 1;
+        let byte = *self.input.get(self.position).ok_or(Malformed::Truncated)?;
+        self.position += 1;
         Ok(byte)
     }
 
-    pub(super) fn number(&mut self) -> Result<u64, Malformed> {
+    pub(super) fn varint(&mut self) -> Result<u64, Malformed> {
         let mut number = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
             let bits = u64::from(byte & 0x7f);
             if bits << shift >> shift != bits {
-                return Err(Malformed::Number);
+                return Err(Malformed::IntegerRange);
             }
             number |= bits << shift;
             if byte & 0x80 == 0 {
                 return Ok(number);
             }
         }
-        Err(Malformed::Number)
+        Err(Malformed::IntegerRange)
     }
 
-    fn small_number(&mut self) -> Result<u32, Malformed> {
-        u32::try_from(self.number()?).map_err(|_| Malformed::Number)
+    fn varint_u32(&mut self) -> Result<u32, Malformed> {
+        u32::try_from(self.varint()?).map_err(|_| Malformed::IntegerRange)
     }
 
     /// Reads a byte string and returns its position in the message.
     fn span(&mut self) -> Result<Span, Malformed> {
-        let len = self.small_number()? as usize;
-        let start = self.at;
-        let end = start.checked_add(len).ok_or(Malformed::Number)?;
-        if end > self.whole.len() || u32::try_from(end).is_err() {
-            return Err(Malformed::Cut);
+        let len = self.varint_u32()? as usize;
+        let start = self.position;
+        let end = start.checked_add(len).ok_or(Malformed::IntegerRange)?;
+        if end > self.input.len() || u32::try_from(end).is_err() {
+            return Err(Malformed::Truncated);
         }
-        self.at = end;
+        self.position = end;
         Ok(Span::new(start, len))
     }
 
     fn string(&mut self) -> Result<&'a [u8], Malformed> {
         let span = self.span()?;
-        Ok(&self.whole[span.range()])
+        Ok(&self.input[span.range()])
     }
 
     pub(super) fn text(&mut self) -> Result<&'a str, Malformed> {
-        std::str::from_utf8(self.string()?).map_err(|_| Malformed::Text)
+        std::str::from_utf8(self.string()?).map_err(|_| Malformed::InvalidUtf8)
     }
 
-    fn optional(&mut self, is_given: bool) -> Result<Option<&'a [u8]>, Malformed> {
-        is_given.then(|| self.string()).transpose()
+    fn optional(&mut self, is_present: bool) -> Result<Option<&'a [u8]>, Malformed> {
+        is_present.then(|| self.string()).transpose()
     }
 
     fn origin(&mut self, flags: u8) -> Result<Option<PeerOrigin>, Malformed> {
-        let is_given = flags & flag::ORIGIN != 0;
-        is_given.then(|| self.some_origin()).transpose()
+        let is_present = flags & flag::ORIGIN != 0;
+        is_present.then(|| self.required_origin()).transpose()
     }
 
-    fn some_origin(&mut self) -> Result<PeerOrigin, Malformed> {
+    fn required_origin(&mut self) -> Result<PeerOrigin, Malformed> {
         Ok(PeerOrigin {
-            worker: self.small_number()?,
-            conn: self.number()?,
+            worker: self.varint_u32()?,
+            conn: self.varint()?,
         })
     }
 
-    fn wanted(&mut self, account: &'a str) -> Result<Wanted<'a>, Malformed> {
+    fn interest(&mut self, account: &'a str) -> Result<PeerInterest<'a>, Malformed> {
         let flags = self.byte()?;
-        Ok(Wanted {
+        Ok(PeerInterest {
             account,
             filter: self.string()?,
             queue: self.optional(flags & flag::QUEUE != 0)?,
-            count: self.small_number()?,
+            count: self.varint_u32()?,
         })
     }
 
@@ -199,15 +201,15 @@ impl<'a> Reader<'a> {
         'a: 'e,
     {
         let subject = self.string()?;
-        let count = self.small_number()? as usize;
+        let count = self.varint_u32()? as usize;
         entries.clear();
-        entries.reserve(count.min(MAX_ROOM));
+        entries.reserve(count.min(MAX_PREALLOCATED));
         for _ in 0..count {
             let reply = self.span()?;
-            let header_len = self.small_number()?;
+            let header_len = self.varint_u32()?;
             let body = self.span()?;
             if header_len as usize > body.len() {
-                return Err(Malformed::Headers);
+                return Err(Malformed::HeaderLength);
             }
             entries.push(Entry {
                 reply,
@@ -219,15 +221,15 @@ impl<'a> Reader<'a> {
         Ok(Run {
             subject,
             buffer: message,
-            names: message,
+            reply_buffer: message,
             entries,
             shared: is_large.then_some(message),
         })
     }
 
     fn urls(&mut self) -> Result<Vec<String>, Malformed> {
-        let count = self.small_number()? as usize;
-        let mut urls = Vec::with_capacity(count.min(MAX_ROOM));
+        let count = self.varint_u32()? as usize;
+        let mut urls = Vec::with_capacity(count.min(MAX_PREALLOCATED));
         for _ in 0..count {
             urls.push(self.text()?.to_owned());
         }

@@ -1,9 +1,11 @@
 //! Encodes records into link messages.
 
 use bytes::Bytes;
-use mainstem_core::{PeerMessage, PeerOrigin, PeerRun, Run, Wanted};
+use mainstem_core::{PeerInterest, PeerMessage, PeerOrigin, PeerRun, Run};
 
-use super::{ACCOUNT, FORWARD, NOBODY, RUN, URLS, VERSION, WANTED, WEBSOCKET_URLS, WHOLE, flag};
+use super::{
+    ACCOUNT, FORWARD, INTEREST, INTEREST_COMPLETE, NO_RESPONDERS, RUN, URLS, VERSION, WEBSOCKET_URLS, flag,
+};
 
 /// Collects the records of one message.
 #[derive(Default)]
@@ -30,7 +32,7 @@ impl Encoder {
 
     pub(crate) fn message(&mut self, message: &PeerMessage<'_>) {
         match message {
-            PeerMessage::Wanted(wanted) => self.wanted(wanted),
+            PeerMessage::Interest(interest) => self.interest(interest),
             PeerMessage::Run(run) => self.run(run),
             PeerMessage::Forward {
                 channel,
@@ -41,16 +43,16 @@ impl Encoder {
                 self.account(account);
                 self.record(FORWARD);
                 self.bytes.push(*channel);
-                self.bytes.push(given(flag::ORIGIN, origin.is_some()));
+                self.bytes.push(flag_if(flag::ORIGIN, origin.is_some()));
                 self.origin(*origin);
                 self.messages(run);
             }
-            PeerMessage::Nobody {
+            PeerMessage::NoResponders {
                 origin,
                 subject,
                 reply,
             } => {
-                self.record(NOBODY);
+                self.record(NO_RESPONDERS);
                 self.origin(Some(*origin));
                 self.string(subject);
                 self.string(reply);
@@ -58,13 +60,13 @@ impl Encoder {
         }
     }
 
-    fn wanted(&mut self, wanted: &Wanted<'_>) {
-        self.account(wanted.account);
-        self.record(WANTED);
-        self.bytes.push(given(flag::QUEUE, wanted.queue.is_some()));
-        self.string(wanted.filter);
-        self.optional(wanted.queue);
-        self.number(u64::from(wanted.count));
+    fn interest(&mut self, interest: &PeerInterest<'_>) {
+        self.account(interest.account);
+        self.record(INTEREST);
+        self.bytes.push(flag_if(flag::QUEUE, interest.queue.is_some()));
+        self.string(interest.filter);
+        self.optional(interest.queue);
+        self.varint(u64::from(interest.count));
     }
 
     /// Adds the sender's client URLs.
@@ -79,23 +81,23 @@ impl Encoder {
 
     fn list(&mut self, kind: u8, urls: &[String]) {
         self.record(kind);
-        self.number(urls.len() as u64);
+        self.varint(urls.len() as u64);
         urls.iter().for_each(|url| self.string(url.as_bytes()));
     }
 
     /// Marks the end of the sender's initial interest.
-    pub(crate) fn whole(&mut self) {
-        self.record(WHOLE);
+    pub(crate) fn interest_complete(&mut self) {
+        self.record(INTEREST_COMPLETE);
     }
 
     fn run(&mut self, run: &PeerRun<'_>) {
         self.account(run.account);
         self.record(RUN);
-        let flags = given(flag::QUEUE, run.queue.is_some())
-            | given(flag::ORIGIN, run.origin.is_some())
-            | given(flag::ROUTE, run.route.is_some())
-            | given(flag::SOLE, run.sole)
-            | given(flag::TAPPED, run.tapped);
+        let flags = flag_if(flag::QUEUE, run.queue.is_some())
+            | flag_if(flag::ORIGIN, run.origin.is_some())
+            | flag_if(flag::ROUTE, run.route.is_some())
+            | flag_if(flag::SOLE, run.sole)
+            | flag_if(flag::TAPPED, run.tapped);
         self.bytes.push(flags);
         self.optional(run.queue);
         self.origin(run.origin);
@@ -105,10 +107,10 @@ impl Encoder {
 
     fn messages(&mut self, run: &Run<'_>) {
         self.string(run.subject);
-        self.number(run.entries.len() as u64);
+        self.varint(run.entries.len() as u64);
         for entry in run.entries {
             self.string(run.reply(entry));
-            self.number(u64::from(entry.header_len));
+            self.varint(u64::from(entry.header_len));
             self.string(run.body(entry));
         }
     }
@@ -130,8 +132,8 @@ impl Encoder {
 
     fn origin(&mut self, origin: Option<PeerOrigin>) {
         if let Some(origin) = origin {
-            self.number(u64::from(origin.worker));
-            self.number(origin.conn);
+            self.varint(u64::from(origin.worker));
+            self.varint(origin.conn);
         }
     }
 
@@ -142,20 +144,20 @@ impl Encoder {
     }
 
     fn string(&mut self, string: &[u8]) {
-        self.number(string.len() as u64);
+        self.varint(string.len() as u64);
         self.bytes.extend_from_slice(string);
     }
 
-    fn number(&mut self, number: u64) {
-        put_number(&mut self.bytes, number);
+    fn varint(&mut self, number: u64) {
+        put_varint(&mut self.bytes, number);
     }
 }
 
-fn given(flag: u8, is_given: bool) -> u8 {
-    if is_given { flag } else { 0 }
+fn flag_if(flag: u8, is_set: bool) -> u8 {
+    if is_set { flag } else { 0 }
 }
 
-pub(super) fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
+pub(super) fn put_varint(bytes: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         bytes.push(number as u8 | 0x80);
         number >>= 7;

@@ -16,13 +16,13 @@ pub fn hear(bytes: &[u8]) {
     if let Ok(status) = Status::decode(bytes) {
         assert_eq!(Status::decode(&status.encode()), Ok(status));
     }
-    if let Some(said) = say_again(&Bytes::copy_from_slice(bytes)) {
-        assert_eq!(say_again(&said), Some(said));
+    if let Some(encoded) = resend(&Bytes::copy_from_slice(bytes)) {
+        assert_eq!(resend(&encoded), Some(encoded));
     }
 }
 
 /// Decodes and re-encodes a message. Returns `None` if it is malformed or has no records.
-fn say_again(message: &Bytes) -> Option<Bytes> {
+fn resend(message: &Bytes) -> Option<Bytes> {
     let mut encoder = Encoder::default();
     let heard = decode(message, &mut |record| match record {
         Record::Message(message) => encoder.message(&message),

@@ -17,18 +17,18 @@ pub use fuzz::hear;
 
 pub(crate) use decode::{Malformed, Record, decode};
 pub(crate) use packer::Packer;
-pub(crate) use request::{Request, Status, opened, takes_websocket_urls};
+pub(crate) use request::{Request, Status, open_response, supports_websocket_urls};
 
 /// Version of the link protocol. A peer with a different version is refused when it opens its link.
 const VERSION: u8 = 1;
 
 const ACCOUNT: u8 = 1;
-const WANTED: u8 = 2;
+const INTEREST: u8 = 2;
 const RUN: u8 = 3;
 const FORWARD: u8 = 4;
-const NOBODY: u8 = 5;
+const NO_RESPONDERS: u8 = 5;
 const URLS: u8 = 6;
-const WHOLE: u8 = 7;
+const INTEREST_COMPLETE: u8 = 7;
 const WEBSOCKET_URLS: u8 = 8;
 
 /// Flag bits for a record's optional fields and properties.

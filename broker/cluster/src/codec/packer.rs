@@ -1,7 +1,7 @@
 //! Packs records into messages of bounded size.
 
 use bytes::Bytes;
-use mainstem_core::{PeerMessage, PeerRun, Run, Wanted};
+use mainstem_core::{PeerInterest, PeerMessage, PeerRun, Run};
 
 use super::encode::Encoder;
 use crate::urls::ClientUrls;
@@ -13,14 +13,14 @@ const MESSAGE_BYTES: usize = 128 << 10;
 #[derive(Default)]
 pub(crate) struct Packer {
     encoder: Encoder,
-    full: Vec<Bytes>,
+    finished: Vec<Bytes>,
 }
 
 impl Packer {
     pub(crate) fn message(&mut self, message: &PeerMessage<'_>) {
         match message {
             PeerMessage::Run(run) => {
-                for part in parts(run.run) {
+                for part in split_run(run.run) {
                     self.put(&PeerMessage::Run(PeerRun { run: part, ..*run }));
                 }
             }
@@ -28,8 +28,8 @@ impl Packer {
         }
     }
 
-    pub(crate) fn wanted(&mut self, wanted: &Wanted<'_>) {
-        self.put(&PeerMessage::Wanted(*wanted));
+    pub(crate) fn interest(&mut self, interest: &PeerInterest<'_>) {
+        self.put(&PeerMessage::Interest(*interest));
     }
 
     /// Adds the sender's client URLs. `with_websocket` means that the receiver supports the WebSocket record.
@@ -41,45 +41,45 @@ impl Packer {
     }
 
     /// Marks the end of the sender's initial interest.
-    pub(crate) fn whole(&mut self) {
-        self.encoder.whole();
+    pub(crate) fn interest_complete(&mut self) {
+        self.encoder.interest_complete();
     }
 
     fn put(&mut self, message: &PeerMessage<'_>) {
         self.encoder.message(message);
         if self.encoder.len() >= MESSAGE_BYTES {
-            self.full.push(self.encoder.take());
+            self.finished.push(self.encoder.take());
         }
     }
 
     /// Whether at least one message has reached the target size.
     pub(crate) fn is_full(&self) -> bool {
-        !self.full.is_empty()
+        !self.finished.is_empty()
     }
 
     /// Returns all packed messages, including a partly filled one.
     pub(crate) fn take(&mut self) -> Vec<Bytes> {
         if !self.encoder.is_empty() {
-            self.full.push(self.encoder.take());
+            self.finished.push(self.encoder.take());
         }
-        std::mem::take(&mut self.full)
+        std::mem::take(&mut self.finished)
     }
 }
 
 /// Splits a run into parts of about `MESSAGE_BYTES`.
-fn parts(run: Run<'_>) -> impl Iterator<Item = Run<'_>> {
+fn split_run(run: Run<'_>) -> impl Iterator<Item = Run<'_>> {
     let mut rest = run.entries;
     std::iter::from_fn(move || {
         if rest.is_empty() {
             return None;
         }
         let mut bytes = 0;
-        let small = rest.iter().position(|entry| {
+        let last_index = rest.iter().position(|entry| {
             bytes += entry.body.len();
             bytes >= MESSAGE_BYTES
         });
-        let (part, behind) = rest.split_at(small.map_or(rest.len(), |last| last + 1));
-        rest = behind;
+        let (part, remaining) = rest.split_at(last_index.map_or(rest.len(), |last| last + 1));
+        rest = remaining;
         Some(Run { entries: part, ..run })
     })
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::decode::{Malformed, Reader};
-use super::encode::put_number;
+use super::encode::put_varint;
 use super::{VERSION, WEBSOCKET_URLS};
 
 /// A control request to a peer.
@@ -14,7 +14,7 @@ pub(crate) enum Request {
         /// The sender's name.
         name: String,
         /// The sender does not know the receiver's interest, so the receiver should check its own link with a fence.
-        asks: bool,
+        needs_interest: bool,
     },
     /// Requests a response once all `count` messages sent since the link opened have been handled.
     Fence { count: u64 },
@@ -23,24 +23,24 @@ pub(crate) enum Request {
 /// The response to a control request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
-    Good,
+    Accepted,
     /// The receiver is missing messages, so the link must be reopened.
-    Again,
+    Resync,
     /// The receiver cannot decode the sender's messages.
     Refused,
     /// The receiver cannot reach the sender, so it has no use for its interest yet. The sender should retry.
-    Unready,
+    NotReady,
 }
 
 /// Encodes [`Status::Accepted`] for [`Request::Open`], with an extra byte that announces support for WebSocket URLs. Older nodes
 /// omit the byte and reject unknown records.
-pub(crate) fn opened() -> Bytes {
+pub(crate) fn open_response() -> Bytes {
     Bytes::from_static(&[VERSION, 0, WEBSOCKET_URLS])
 }
 
 /// Whether a peer's response to [`Request::Open`] announces support for WebSocket URLs.
-pub(crate) fn takes_websocket_urls(answer: &[u8]) -> bool {
-    answer.get(2).is_some_and(|newest| *newest >= WEBSOCKET_URLS)
+pub(crate) fn supports_websocket_urls(response: &[u8]) -> bool {
+    response.get(2).is_some_and(|newest| *newest >= WEBSOCKET_URLS)
 }
 
 const OPEN: u8 = 1;
@@ -50,15 +50,15 @@ impl Request {
     pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = vec![VERSION];
         match self {
-            Self::Open { name, asks } => {
+            Self::Open { name, needs_interest } => {
                 bytes.push(OPEN);
-                bytes.push(u8::from(*asks));
-                put_number(&mut bytes, name.len() as u64);
+                bytes.push(u8::from(*needs_interest));
+                put_varint(&mut bytes, name.len() as u64);
                 bytes.extend_from_slice(name.as_bytes());
             }
             Self::Fence { count } => {
                 bytes.push(FENCE);
-                put_number(&mut bytes, *count);
+                put_varint(&mut bytes, *count);
             }
         }
         Bytes::from(bytes)
@@ -68,17 +68,17 @@ impl Request {
         let mut reader = Reader::new(bytes)?;
         let request = match reader.byte()? {
             OPEN => Self::Open {
-                asks: reader.byte()? != 0,
+                needs_interest: reader.byte()? != 0,
                 name: reader.text()?.to_owned(),
             },
             FENCE => Self::Fence {
-                count: reader.number()?,
+                count: reader.varint()?,
             },
-            kind => return Err(Malformed::Kind(kind)),
+            kind => return Err(Malformed::UnknownKind(kind)),
         };
         match reader.is_empty() {
             true => Ok(request),
-            false => Err(Malformed::More),
+            false => Err(Malformed::TrailingBytes),
         }
     }
 }
@@ -86,21 +86,21 @@ impl Request {
 impl Status {
     pub(crate) fn encode(self) -> Bytes {
         Bytes::from_static(match self {
-            Self::Good => &[VERSION, 0],
-            Self::Again => &[VERSION, 1],
+            Self::Accepted => &[VERSION, 0],
+            Self::Resync => &[VERSION, 1],
             Self::Refused => &[VERSION, 2],
-            Self::Unready => &[VERSION, 3],
+            Self::NotReady => &[VERSION, 3],
         })
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes)?;
         match reader.byte()? {
-            0 => Ok(Self::Good),
-            1 => Ok(Self::Again),
+            0 => Ok(Self::Accepted),
+            1 => Ok(Self::Resync),
             2 => Ok(Self::Refused),
-            3 => Ok(Self::Unready),
-            kind => Err(Malformed::Kind(kind)),
+            3 => Ok(Self::NotReady),
+            kind => Err(Malformed::UnknownKind(kind)),
         }
     }
 }

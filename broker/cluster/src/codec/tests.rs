@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
-use mainstem_core::{Entry, PeerMessage, PeerOrigin, PeerRun, Run, Span, Wanted};
+use mainstem_core::{Entry, PeerInterest, PeerMessage, PeerOrigin, PeerRun, Run, Span};
 use proptest::prelude::*;
 
 use super::encode::Encoder;
@@ -9,21 +9,21 @@ use super::*;
 
 /// An owned copy of a record.
 #[derive(Clone, Debug, PartialEq)]
-enum Said {
-    Wanted(String, Vec<u8>, Option<Vec<u8>>, u32),
+enum OwnedRecord {
+    Interest(String, Vec<u8>, Option<Vec<u8>>, u32),
     Run {
         account: String,
         route: Option<Vec<u8>>,
         queue: Option<Vec<u8>>,
-        is: (bool, bool),
+        flags: (bool, bool),
         origin: Option<(u32, u64)>,
         messages: Messages,
     },
     Forward(u8, String, Option<(u32, u64)>, Messages),
-    Nobody((u32, u64), Vec<u8>, Vec<u8>),
+    NoResponders((u32, u64), Vec<u8>, Vec<u8>),
     Urls(Vec<String>),
     WebsocketUrls(Vec<String>),
-    Whole,
+    InterestComplete,
 }
 
 /// A subject, and each message's reply subject, headers and payload.
@@ -41,10 +41,10 @@ fn name() -> impl Strategy<Value = String> {
     prop_oneof![Just("$G".to_owned()), Just("A".to_owned()), ".{0,6}"]
 }
 
-fn said() -> impl Strategy<Value = Said> {
+fn owned_record() -> impl Strategy<Value = OwnedRecord> {
     let maybe = || prop::option::of(bytes());
     prop_oneof![
-        (name(), bytes(), maybe(), any::<u32>()).prop_map(|(a, f, q, c)| Said::Wanted(a, f, q, c)),
+        (name(), bytes(), maybe(), any::<u32>()).prop_map(|(a, f, q, c)| OwnedRecord::Interest(a, f, q, c)),
         (
             name(),
             maybe(),
@@ -53,20 +53,22 @@ fn said() -> impl Strategy<Value = Said> {
             any::<Option<(u32, u64)>>(),
             messages()
         )
-            .prop_map(|(account, route, queue, is, origin, messages)| Said::Run {
-                account,
-                route,
-                queue,
-                is,
-                origin,
-                messages
-            }),
+            .prop_map(
+                |(account, route, queue, flags, origin, messages)| OwnedRecord::Run {
+                    account,
+                    route,
+                    queue,
+                    flags,
+                    origin,
+                    messages
+                }
+            ),
         (any::<u8>(), name(), any::<Option<(u32, u64)>>(), messages())
-            .prop_map(|(c, a, o, m)| Said::Forward(c, a, o, m)),
-        (any::<(u32, u64)>(), bytes(), bytes()).prop_map(|(o, s, r)| Said::Nobody(o, s, r)),
-        prop::collection::vec(".{0,10}", 0..4).prop_map(Said::Urls),
-        prop::collection::vec(".{0,10}", 0..4).prop_map(Said::WebsocketUrls),
-        Just(Said::Whole),
+            .prop_map(|(c, a, o, m)| OwnedRecord::Forward(c, a, o, m)),
+        (any::<(u32, u64)>(), bytes(), bytes()).prop_map(|(o, s, r)| OwnedRecord::NoResponders(o, s, r)),
+        prop::collection::vec(".{0,10}", 0..4).prop_map(OwnedRecord::Urls),
+        prop::collection::vec(".{0,10}", 0..4).prop_map(OwnedRecord::WebsocketUrls),
+        Just(OwnedRecord::InterestComplete),
     ]
 }
 
@@ -91,25 +93,27 @@ fn with_run<R>(messages: &Messages, with: impl FnOnce(Run<'_>) -> R) -> R {
     with(Run {
         subject: &messages.0,
         buffer: &buffer,
-        names: &buffer,
+        reply_buffer: &buffer,
         entries: &entries,
         shared: None,
     })
 }
 
-fn put(encoder: &mut Encoder, said: &Said) {
-    match said {
-        Said::Wanted(account, filter, queue, count) => encoder.message(&PeerMessage::Wanted(Wanted {
-            account,
-            filter,
-            queue: queue.as_deref(),
-            count: *count,
-        })),
-        Said::Run {
+fn put(encoder: &mut Encoder, owned: &OwnedRecord) {
+    match owned {
+        OwnedRecord::Interest(account, filter, queue, count) => {
+            encoder.message(&PeerMessage::Interest(PeerInterest {
+                account,
+                filter,
+                queue: queue.as_deref(),
+                count: *count,
+            }))
+        }
+        OwnedRecord::Run {
             account,
             route,
             queue,
-            is,
+            flags,
             origin: from,
             messages,
         } => with_run(messages, |run| {
@@ -117,13 +121,13 @@ fn put(encoder: &mut Encoder, said: &Said) {
                 account,
                 route: route.as_deref(),
                 queue: queue.as_deref(),
-                sole: is.0,
-                tapped: is.1,
+                sole: flags.0,
+                tapped: flags.1,
                 origin: from.map(origin),
                 run,
             }));
         }),
-        Said::Forward(channel, account, from, messages) => with_run(messages, |run| {
+        OwnedRecord::Forward(channel, account, from, messages) => with_run(messages, |run| {
             encoder.message(&PeerMessage::Forward {
                 channel: *channel,
                 account,
@@ -131,32 +135,32 @@ fn put(encoder: &mut Encoder, said: &Said) {
                 run,
             });
         }),
-        Said::Nobody(from, subject, reply) => encoder.message(&PeerMessage::Nobody {
+        OwnedRecord::NoResponders(from, subject, reply) => encoder.message(&PeerMessage::NoResponders {
             origin: origin(*from),
             subject,
             reply,
         }),
-        Said::Urls(urls) => encoder.urls(urls),
-        Said::WebsocketUrls(urls) => encoder.websocket_urls(urls),
-        Said::Whole => encoder.whole(),
+        OwnedRecord::Urls(urls) => encoder.urls(urls),
+        OwnedRecord::WebsocketUrls(urls) => encoder.websocket_urls(urls),
+        OwnedRecord::InterestComplete => encoder.interest_complete(),
     }
 }
 
-fn heard(record: &Record<'_>) -> Said {
-    let named = |origin: PeerOrigin| (origin.worker, origin.conn);
+fn to_owned_record(record: &Record<'_>) -> OwnedRecord {
+    let to_pair = |origin: PeerOrigin| (origin.worker, origin.conn);
     match record {
-        Record::Message(PeerMessage::Wanted(wanted)) => Said::Wanted(
+        Record::Message(PeerMessage::Interest(wanted)) => OwnedRecord::Interest(
             wanted.account.to_owned(),
             wanted.filter.to_vec(),
             wanted.queue.map(<[u8]>::to_vec),
             wanted.count,
         ),
-        Record::Message(PeerMessage::Run(run)) => Said::Run {
+        Record::Message(PeerMessage::Run(run)) => OwnedRecord::Run {
             account: run.account.to_owned(),
             route: run.route.map(<[u8]>::to_vec),
             queue: run.queue.map(<[u8]>::to_vec),
-            is: (run.sole, run.tapped),
-            origin: run.origin.map(named),
+            flags: (run.sole, run.tapped),
+            origin: run.origin.map(to_pair),
             messages: messages_of(&run.run),
         },
         Record::Message(PeerMessage::Forward {
@@ -164,20 +168,20 @@ fn heard(record: &Record<'_>) -> Said {
             account,
             origin,
             run,
-        }) => Said::Forward(
+        }) => OwnedRecord::Forward(
             *channel,
             (*account).to_owned(),
-            origin.map(named),
+            origin.map(to_pair),
             messages_of(run),
         ),
-        Record::Message(PeerMessage::Nobody {
+        Record::Message(PeerMessage::NoResponders {
             origin,
             subject,
             reply,
-        }) => Said::Nobody(named(*origin), subject.to_vec(), reply.to_vec()),
-        Record::Urls(urls) => Said::Urls(urls.clone()),
-        Record::WebsocketUrls(urls) => Said::WebsocketUrls(urls.clone()),
-        Record::Whole => Said::Whole,
+        }) => OwnedRecord::NoResponders(to_pair(*origin), subject.to_vec(), reply.to_vec()),
+        Record::Urls(urls) => OwnedRecord::Urls(urls.clone()),
+        Record::WebsocketUrls(urls) => OwnedRecord::WebsocketUrls(urls.clone()),
+        Record::InterestComplete => OwnedRecord::InterestComplete,
     }
 }
 
@@ -189,30 +193,30 @@ fn messages_of(run: &Run<'_>) -> Messages {
     (run.subject.to_vec(), entries.collect())
 }
 
-fn decode_all(message: &Bytes) -> Result<Vec<Said>, Malformed> {
+fn decode_all(message: &Bytes) -> Result<Vec<OwnedRecord>, Malformed> {
     let mut all = Vec::new();
-    decode(message, &mut |record| all.push(heard(&record)))?;
+    decode(message, &mut |record| all.push(to_owned_record(&record)))?;
     Ok(all)
 }
 
 proptest! {
     #[test]
-    fn what_is_said_is_heard(all in prop::collection::vec(said(), 1..8)) {
+    fn records_round_trip(all in prop::collection::vec(owned_record(), 1..8)) {
         let mut encoder = Encoder::default();
-        all.iter().for_each(|said| put(&mut encoder, said));
+        all.iter().for_each(|owned| put(&mut encoder, owned));
         let message = encoder.take();
         prop_assert!(encoder.is_empty());
         prop_assert_eq!(decode_all(&message), Ok(all));
     }
 
     #[test]
-    fn a_message_that_is_cut_or_changed_does_no_harm(
-        all in prop::collection::vec(said(), 1..4),
+    fn truncated_or_corrupted_message_does_not_panic(
+        all in prop::collection::vec(owned_record(), 1..4),
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
     ) {
         let mut encoder = Encoder::default();
-        all.iter().for_each(|said| put(&mut encoder, said));
+        all.iter().for_each(|owned| put(&mut encoder, owned));
         let message = encoder.take();
         let at = at.index(message.len());
         if let Ok(some) = decode_all(&message.slice(..at)) {
@@ -224,7 +228,7 @@ proptest! {
     }
 
     #[test]
-    fn other_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..200), is_versioned in any::<bool>()) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), is_versioned in any::<bool>()) {
         let mut bytes = bytes;
         if is_versioned {
             bytes.insert(0, VERSION);
@@ -236,17 +240,17 @@ proptest! {
 
     #[test]
     fn requests_round_trip(name in ".{0,20}", asks in any::<bool>(), count in any::<u64>()) {
-        for request in [Request::Open { name, asks }, Request::Fence { count }] {
+        for request in [Request::Open { name, needs_interest: asks }, Request::Fence { count }] {
             let bytes = request.encode();
             prop_assert_eq!(Request::decode(&bytes), Ok(request));
             let longer = [&bytes[..], b"x"].concat();
-            prop_assert_eq!(Request::decode(&longer), Err(Malformed::More));
+            prop_assert_eq!(Request::decode(&longer), Err(Malformed::TrailingBytes));
         }
     }
 }
 
 #[test]
-fn what_is_much_is_packed_into_several_messages() {
+fn large_run_is_split_into_several_messages() {
     let body = || (b"r".to_vec(), Vec::new(), vec![b'x'; 10 << 10]);
     let messages = (b"subject".to_vec(), (0..100).map(|_| body()).collect());
     let mut packer = Packer::default();
@@ -261,17 +265,17 @@ fn what_is_much_is_packed_into_several_messages() {
             run,
         }));
     });
-    packer.whole();
+    packer.interest_complete();
     let packed = packer.take();
     assert!(packer.take().is_empty());
     assert_eq!(packed.len(), 8);
     let mut count = 0;
     for message in &packed {
         assert!(message.len() < 160 << 10);
-        for said in decode_all(message).unwrap() {
-            if let Said::Run {
+        for owned in decode_all(message).unwrap() {
+            if let OwnedRecord::Run {
                 account, messages, ..
-            } = said
+            } = owned
             {
                 assert_eq!((account.as_str(), &messages.0[..]), ("A", &b"subject"[..]));
                 count += messages.1.len();
@@ -283,19 +287,26 @@ fn what_is_much_is_packed_into_several_messages() {
 
 #[test]
 fn statuses_round_trip() {
-    assert_eq!(Status::decode(&opened()), Ok(Status::Good));
-    assert!(takes_websocket_urls(&opened()) && !takes_websocket_urls(&Status::Good.encode()));
-    for status in [Status::Good, Status::Again, Status::Refused, Status::Unready] {
+    assert_eq!(Status::decode(&open_response()), Ok(Status::Accepted));
+    assert!(
+        supports_websocket_urls(&open_response()) && !supports_websocket_urls(&Status::Accepted.encode())
+    );
+    for status in [
+        Status::Accepted,
+        Status::Resync,
+        Status::Refused,
+        Status::NotReady,
+    ] {
         assert_eq!(Status::decode(&status.encode()), Ok(status));
     }
 }
 
 #[test]
-fn large_bodies_stay_in_the_message() {
+fn large_bodies_are_not_copied() {
     let mut encoder = Encoder::default();
     let body = vec![b'x'; 20 << 10];
     let messages = (b"a".to_vec(), vec![(b"r".to_vec(), Vec::new(), body)]);
-    let run = |messages: Messages| Said::Forward(1, "A".to_owned(), None, messages);
+    let run = |messages: Messages| OwnedRecord::Forward(1, "A".to_owned(), None, messages);
     put(&mut encoder, &run(messages));
     put(
         &mut encoder,
@@ -314,17 +325,28 @@ fn large_bodies_stay_in_the_message() {
 #[test]
 fn bad_bytes_are_refused_with_a_reason() {
     let refused = |bytes: &'static [u8]| decode_all(&Bytes::from_static(bytes)).unwrap_err();
-    assert_eq!(refused(b""), Malformed::Cut);
+    assert_eq!(refused(b""), Malformed::Truncated);
     assert_eq!(refused(&[9]), Malformed::Version(9));
-    assert_eq!(refused(&[VERSION, 99]), Malformed::Kind(99));
-    assert_eq!(refused(&[VERSION, ACCOUNT, 1, 0xff]), Malformed::Text);
-    assert_eq!(refused(&[VERSION, ACCOUNT, 5, b'a']), Malformed::Cut);
+    assert_eq!(refused(&[VERSION, 99]), Malformed::UnknownKind(99));
+    assert_eq!(refused(&[VERSION, ACCOUNT, 1, 0xff]), Malformed::InvalidUtf8);
+    assert_eq!(refused(&[VERSION, ACCOUNT, 5, b'a']), Malformed::Truncated);
     let long = &[
-        VERSION, NOBODY, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f,
+        VERSION,
+        NO_RESPONDERS,
+        0xff,
+        0xff,
+        0xff,
+        0xff,
+        0xff,
+        0xff,
+        0xff,
+        0xff,
+        0xff,
+        0x7f,
     ];
-    assert_eq!(refused(long), Malformed::Number);
+    assert_eq!(refused(long), Malformed::IntegerRange);
     assert_eq!(
         refused(&[VERSION, FORWARD, 0, 0, 0, 1, 0, 5, 1, b'x']),
-        Malformed::Headers
+        Malformed::HeaderLength
     );
 }

@@ -10,20 +10,22 @@ use std::time::Duration;
 
 use mainstem_cluster::{Cluster, NodeId, Options, PeerSnapshot};
 use mainstem_core::config::CoreLimits;
-use mainstem_core::{BufferPool, Conn, ConnIo, Cut, Encoder, Entry, Node, Outbound, Publisher, Run, Worker};
+use mainstem_core::{
+    BufferPool, Conn, ConnIo, DisconnectReason, Encoder, Entry, Node, Outbound, Publisher, Run, Worker,
+};
 use mainstem_transport::Transport;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// Generous timeout for operations that should succeed.
-pub const LONG: Duration = Duration::from_secs(60);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Encodes each message as its body and a newline.
-struct Lines;
+struct LineEncoder;
 
-static LINES: Lines = Lines;
+static LINE_ENCODER: LineEncoder = LineEncoder;
 
-impl Encoder for Lines {
+impl Encoder for LineEncoder {
     fn run(&self, out: &mut Vec<u8>, run: &Run<'_>, _id: &[u8]) {
         for entry in run.entries {
             out.extend_from_slice(run.body(entry));
@@ -42,9 +44,9 @@ impl Encoder for Lines {
 
 /// Records a connection's received bytes and its number of no-responders notices.
 #[derive(Clone)]
-struct Seen(watch::Sender<(Vec<u8>, usize)>);
+struct RecordingIo(watch::Sender<(Vec<u8>, usize)>);
 
-impl ConnIo for Seen {
+impl ConnIo for RecordingIo {
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
         self.0.send_modify(|(bytes, _)| {
             while out.pending() > 0 {
@@ -55,12 +57,12 @@ impl ConnIo for Seen {
         });
     }
 
-    fn cut(&self, reason: Cut) {
+    fn disconnect(&self, reason: DisconnectReason) {
         panic!("cut: {reason:?}");
     }
 
     fn no_responders(&self, _subject: &[u8], _reply: &[u8]) {
-        self.0.send_modify(|(_, told)| *told += 1);
+        self.0.send_modify(|(_, notices)| *notices += 1);
     }
 }
 
@@ -69,7 +71,7 @@ pub struct Client {
     node: Arc<Node>,
     worker: usize,
     id: u64,
-    seen: watch::Receiver<(Vec<u8>, usize)>,
+    recorded: watch::Receiver<(Vec<u8>, usize)>,
 }
 
 impl Client {
@@ -113,19 +115,32 @@ impl Client {
 
     /// The number of messages received so far.
     pub fn lines(&self) -> usize {
-        self.seen.borrow().0.iter().filter(|byte| **byte == b'\n').count()
+        self.recorded
+            .borrow()
+            .0
+            .iter()
+            .filter(|byte| **byte == b'\n')
+            .count()
     }
 
     /// Waits for at least `bytes` bytes, and returns everything received.
     pub async fn received(&mut self, bytes: usize) -> Vec<u8> {
-        let seen = self.seen.wait_for(|seen| seen.0.len() >= bytes);
-        tokio::time::timeout(LONG, seen).await.unwrap().unwrap().0.clone()
+        let recorded = self.recorded.wait_for(|recorded| recorded.0.len() >= bytes);
+        tokio::time::timeout(TEST_TIMEOUT, recorded)
+            .await
+            .unwrap()
+            .unwrap()
+            .0
+            .clone()
     }
 
     /// Waits for at least `times` no-responders notices.
-    pub async fn told(&mut self, times: usize) {
-        let seen = self.seen.wait_for(|seen| seen.1 >= times);
-        tokio::time::timeout(LONG, seen).await.unwrap().unwrap();
+    pub async fn wait_no_responders(&mut self, times: usize) {
+        let recorded = self.recorded.wait_for(|recorded| recorded.1 >= times);
+        tokio::time::timeout(TEST_TIMEOUT, recorded)
+            .await
+            .unwrap()
+            .unwrap();
     }
 }
 
@@ -198,14 +213,14 @@ impl Member {
     }
 
     pub fn client(&self, worker: usize) -> Client {
-        let (sender, seen) = watch::channel((Vec::new(), 0));
+        let (sender, recorded) = watch::channel((Vec::new(), 0));
         let id = on_worker(&self.node, worker, move |worker| {
             let node = worker.node();
             let conn = Conn::new(
                 node.next_conn_id(),
                 node.accounts.global().id,
-                &LINES,
-                Box::new(Seen(sender)),
+                &LINE_ENCODER,
+                Box::new(RecordingIo(sender)),
             );
             worker.add(&conn);
             conn.id()
@@ -214,7 +229,7 @@ impl Member {
             node: Arc::clone(&self.node),
             worker,
             id,
-            seen,
+            recorded,
         }
     }
 
@@ -230,13 +245,13 @@ impl Member {
         all.into_iter().find(|peer| peer.id == id).unwrap()
     }
 
-    pub async fn wants(&self, subject: &str, is_wanted: bool) {
+    pub async fn wait_interest(&self, subject: &str, expected: bool) {
         let account = self.node.accounts.global();
-        until(|| account.has_interest(subject.as_bytes()) == is_wanted).await;
+        wait_until(|| account.has_interest(subject.as_bytes()) == expected).await;
     }
 
     /// Blocks a worker until the returned sender is dropped.
-    pub fn hold(&self, worker: usize) -> mpsc::SyncSender<()> {
+    pub fn block_worker(&self, worker: usize) -> mpsc::SyncSender<()> {
         let (sender, receiver) = mpsc::sync_channel::<()>(0);
         self.node.call(worker, move |_| {
             let _ = receiver.recv();
@@ -245,7 +260,7 @@ impl Member {
     }
 
     /// Shuts the node down, like an exiting process.
-    pub async fn end(mut self) {
+    pub async fn shut_down(mut self) {
         self.stop.send_replace(true);
         self.cluster.set_peers(BTreeMap::new());
         self.transport.set_peers(BTreeMap::new());
@@ -272,7 +287,7 @@ fn listener() -> TcpListener {
 }
 
 /// Starts a fully linked cluster with node IDs from 1.
-pub async fn group(nodes: u64) -> Vec<Member> {
+pub async fn start_cluster(nodes: u64) -> Vec<Member> {
     let members: Vec<_> = (1..=nodes).map(|id| Member::start(id, listener())).collect();
     join(&members).await;
     members
@@ -288,23 +303,25 @@ pub async fn join(members: &[Member]) {
         member.cluster.set_peers(peers.clone());
         member.transport.set_peers(peers.clone());
     }
-    linked(members).await;
+    wait_linked(members).await;
 }
 
-pub async fn linked(members: &[Member]) {
+pub async fn wait_linked(members: &[Member]) {
     for one in members {
         for other in members.iter().filter(|other| other.id != one.id) {
-            until(|| one.cluster.is_linked(other.id)).await;
+            wait_until(|| one.cluster.is_linked(other.id)).await;
         }
     }
 }
 
 /// Polls until a condition holds.
-pub async fn until(is_so: impl Fn() -> bool) {
-    let waits = async {
-        while !is_so() {
+pub async fn wait_until(condition: impl Fn() -> bool) {
+    let polling = async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(LONG, waits).await.expect("in time");
+    tokio::time::timeout(TEST_TIMEOUT, polling)
+        .await
+        .expect("in time");
 }

@@ -3,7 +3,7 @@
 mod bridges;
 mod tls;
 
-use front_common::serving::Served as _;
+use front_common::serving::FrontLifecycle as _;
 use front_http_common::Api;
 use mainstem_core::config::{AuthConfig, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
 use mainstem_net::config::{TlsConfig, WebsocketConfig};
@@ -21,7 +21,7 @@ pub fn check(options: &Options, report: &mut Report) {
     bridges::check(options, report);
     streams(options, report);
     nats(options, report);
-    folders(options, report);
+    directories(options, report);
     cluster(options, report);
 }
 
@@ -44,7 +44,7 @@ struct Listener<'a> {
 }
 
 /// Returns a section's plaintext and main listeners.
-fn of_section<'a>(
+fn section_listeners<'a>(
     section: &str,
     host: &'a str,
     port: Option<u16>,
@@ -63,11 +63,11 @@ fn of_section<'a>(
         .collect()
 }
 
-fn of_websocket<'a>(protocol: &str, websocket: Option<&'a WebsocketConfig>) -> Vec<Listener<'a>> {
+fn websocket_listeners<'a>(protocol: &str, websocket: Option<&'a WebsocketConfig>) -> Vec<Listener<'a>> {
     let Some(WebsocketConfig { listen, tls, .. }) = websocket else {
         return Vec::new();
     };
-    of_section(
+    section_listeners(
         &format!("{protocol}.websocket"),
         &listen.host,
         Some(listen.port),
@@ -79,14 +79,14 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
     let nats = &options.nats;
     let mut listeners = Vec::new();
     if !nats.is_port_off {
-        listeners = of_section(
+        listeners = section_listeners(
             "nats",
             &nats.listen.host,
             Some(nats.listen.port),
             nats.tls.as_ref(),
         );
     }
-    listeners.extend(of_websocket("nats", nats.websocket.as_ref()));
+    listeners.extend(websocket_listeners("nats", nats.websocket.as_ref()));
     let admin = &options.admin;
     let admin_ports = [
         ("admin.port", admin.port),
@@ -99,8 +99,8 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
             port,
         })
     }));
-    listeners.extend(other_fronts(options));
-    let of_cluster = options.cluster.listen.as_deref().and_then(|listen| {
+    listeners.extend(other_frontend_listeners(options));
+    let cluster_listener = options.cluster.listen.as_deref().and_then(|listen| {
         let (host, port) = listen.rsplit_once(':')?;
         Some(Listener {
             key: "cluster.listen".to_owned(),
@@ -108,13 +108,13 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
             port: port.parse().ok()?,
         })
     });
-    listeners.extend(of_cluster);
+    listeners.extend(cluster_listener);
     listeners
 }
 
 /// Returns the explicitly configured listeners of the non-NATS frontends. Default ports are omitted, because they are bound only
 /// if free.
-fn other_fronts(options: &Options) -> Vec<Listener<'_>> {
+fn other_frontend_listeners(options: &Options) -> Vec<Listener<'_>> {
     let default_host = match is_open(&options.auth) {
         true => "127.0.0.1",
         false => "0.0.0.0",
@@ -138,13 +138,13 @@ fn other_fronts(options: &Options) -> Vec<Listener<'_>> {
         let port = ports
             .port
             .or(plaintext.filter(|port| *port == ports.default_port));
-        listeners.extend(of_section(
+        listeners.extend(section_listeners(
             section,
             ports.host.unwrap_or(default_host),
             port,
             ports.tls,
         ));
-        listeners.extend(of_websocket(section, ports.websocket));
+        listeners.extend(websocket_listeners(section, ports.websocket));
     }
     listeners
 }
@@ -193,11 +193,11 @@ fn ports(options: &Options, report: &mut Report) {
         } else {
             (other, one)
         };
-        let place = report.exact_origin(&other.key);
+        let origin = report.exact_origin(&other.key);
         report.problem_of(
             &blamed.key,
             format!(
-                "{} is already used by {} ({place}); allowed: a different port, or 0",
+                "{} is already used by {} ({origin}); allowed: a different port, or 0",
                 one.port, other.key
             ),
         );
@@ -254,8 +254,8 @@ fn auth(options: &Options, report: &mut Report) {
     }
     no_auth_user(auth, auth.no_auth_user.as_deref(), "auth.no_auth_user", report);
     let websocket = options.nats.websocket.as_ref();
-    let of_websocket = websocket.and_then(|websocket| websocket.no_auth_user.as_deref());
-    no_auth_user(auth, of_websocket, "nats.websocket.no_auth_user", report);
+    let websocket_user = websocket.and_then(|websocket| websocket.no_auth_user.as_deref());
+    no_auth_user(auth, websocket_user, "nats.websocket.no_auth_user", report);
 }
 
 fn streams(options: &Options, report: &mut Report) {
@@ -278,7 +278,7 @@ fn streams(options: &Options, report: &mut Report) {
 }
 
 fn no_auth_user(auth: &AuthConfig, name: Option<&str>, key: &str, report: &mut Report) {
-    let mut names = auth.users.iter().chain(auth.listed.iter().map(AsRef::as_ref));
+    let mut names = auth.users.iter().chain(auth.file_users.iter().map(AsRef::as_ref));
     if let Some(name) = name.filter(|name| !names.any(|user| user.name == *name)) {
         report.problem_of(
             key,
@@ -311,17 +311,14 @@ fn nats(options: &Options, report: &mut Report) {
     }
 }
 
-fn folders(options: &Options, report: &mut Report) {
-    let folders = [
+fn directories(options: &Options, report: &mut Report) {
+    let directories = [
         ("data_dir", Some(&options.data_dir)),
         ("ports_file_dir", options.ports_file_dir.as_ref()),
     ];
-    for (key, folder) in folders {
-        if let Some(folder) = folder.filter(|folder| folder.exists() && !folder.is_dir()) {
-            report.problem_of(
-                key,
-                format!("{} is a file; allowed: a directory", folder.display()),
-            );
+    for (key, dir) in directories {
+        if let Some(dir) = dir.filter(|dir| dir.exists() && !dir.is_dir()) {
+            report.problem_of(key, format!("{} is a file; allowed: a directory", dir.display()));
         }
     }
 }

@@ -5,38 +5,38 @@ use nats_conf::{Node, Value};
 
 use super::draft::Draft;
 use super::jetstream;
-use super::permissions::{permissions, shown};
-use super::reading::{Read, Report, array_or, complaint, map, map_or, text, whole};
+use super::permissions::{display_value, permissions};
+use super::reading::{ReadResult, Report, array_or, error_at, integer, map, map_or, text};
 use super::users::{apply_default_permissions, duplicate, users};
 use crate::nkey;
 
-pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> Read<()> {
+pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
     match &node.value {
         Value::Array(nodes) => names(draft, nodes, report),
         Value::Map(map) => {
             report.each_key(map, |report, _, name, node| account(draft, name, node, report));
             Ok(())
         }
-        _ => Err(complaint(node, "Expected map entries for accounts")),
+        _ => Err(error_at(node, "Expected map entries for accounts")),
     }
 }
 
-fn reserved(name: &str, node: &Node) -> Read<()> {
+fn check_not_reserved(name: &str, node: &Node) -> ReadResult<()> {
     if name == GLOBAL_ACCOUNT {
-        Err(complaint(node, format_args!("{name:?} is a Reserved Account")))
+        Err(error_at(node, format_args!("{name:?} is a Reserved Account")))
     } else {
         Ok(())
     }
 }
 
 /// Reads the array form, which lists accounts by name, without users.
-fn names(draft: &mut Draft, nodes: &[Node], report: &mut Report) -> Read<()> {
+fn names(draft: &mut Draft, nodes: &[Node], report: &mut Report) -> ReadResult<()> {
     for node in nodes {
         let name = text(node)?;
-        if let Err(complaint) = reserved(name, node) {
-            report.error(complaint);
+        if let Err(error) = check_not_reserved(name, node) {
+            report.error(error);
         } else if draft.accounts.iter().any(|account| account.name == name) {
-            report.error(complaint(node, format_args!("Duplicate Account Entry: {name}")));
+            report.error(error_at(node, format_args!("Duplicate Account Entry: {name}")));
         } else {
             draft.accounts.push(AccountConfig {
                 name: name.to_owned(),
@@ -47,12 +47,12 @@ fn names(draft: &mut Draft, nodes: &[Node], report: &mut Report) -> Read<()> {
     Ok(())
 }
 
-fn account(draft: &mut Draft, name: &str, node: &Node, report: &mut Report) -> Read<()> {
+fn account(draft: &mut Draft, name: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
     if node.is_variable {
         return Ok(());
     }
     let keys = map_or(node, "Expected map entries for accounts")?;
-    reserved(name, node)?;
+    check_not_reserved(name, node)?;
     let mut account = AccountConfig {
         name: name.to_owned(),
         ..AccountConfig::default()
@@ -68,9 +68,9 @@ fn account(draft: &mut Draft, name: &str, node: &Node, report: &mut Report) -> R
             "jetstream" => draft
                 .jetstream
                 .accounts
-                .extend(jetstream::of_account(name, node, report)?),
-            "imports" => shared(node, "Imports should be an array, got %T", report)?,
-            "exports" => shared(node, "Exports should be an array, got %T", report)?,
+                .extend(jetstream::account_limits(name, node, report)?),
+            "imports" => reject_sharing(node, "Imports should be an array, got %T", report)?,
+            "exports" => reject_sharing(node, "Exports should be an array, got %T", report)?,
             "mappings" | "maps" => mappings(node, report)?,
             "msg_trace" | "trace_dest" => message_trace(key, node, report)?,
             _ => report.unknown_field(written, node),
@@ -86,25 +86,25 @@ fn account(draft: &mut Draft, name: &str, node: &Node, report: &mut Report) -> R
         .iter()
         .find(|(key, _)| key.eq_ignore_ascii_case("users"))
         .map_or(node, |(_, node)| node);
-    join(draft, members, users_node)
+    add_users(draft, members, users_node)
 }
 
 /// Adds an account's users to the global user list, after checking for conflicts.
-fn join(draft: &mut Draft, members: Vec<UserConfig>, node: &Node) -> Read<()> {
+fn add_users(draft: &mut Draft, members: Vec<UserConfig>, node: &Node) -> ReadResult<()> {
     if !members.is_empty() && !draft.user.is_empty() {
-        return Err(complaint(node, "Can not have a single user/pass and accounts"));
+        return Err(error_at(node, "Can not have a single user/pass and accounts"));
     }
     if !members.is_empty() && !draft.token.is_empty() {
-        return Err(complaint(node, "Can not have a token and accounts"));
+        return Err(error_at(node, "Can not have a token and accounts"));
     }
     if let Some(reason) = duplicate(&draft.users, &members) {
-        return Err(complaint(node, reason));
+        return Err(error_at(node, reason));
     }
     draft.users.extend(members);
     Ok(())
 }
 
-fn shared(node: &Node, expected: &str, report: &mut Report) -> Read<()> {
+fn reject_sharing(node: &Node, expected: &str, report: &mut Report) -> ReadResult<()> {
     if !array_or(node, expected)?.is_empty() {
         report.refuse(node, "sharing subjects between accounts");
     }
@@ -112,29 +112,29 @@ fn shared(node: &Node, expected: &str, report: &mut Report) -> Read<()> {
 }
 
 /// Rejects subject mappings, whether in an account or at the top level.
-pub(super) fn mappings(node: &Node, report: &mut Report) -> Read<()> {
+pub(super) fn mappings(node: &Node, report: &mut Report) -> ReadResult<()> {
     if !map(node)?.is_empty() {
         report.refuse(node, "subject mapping");
     }
     Ok(())
 }
 
-fn message_trace(key: &str, node: &Node, report: &mut Report) -> Read<()> {
+fn message_trace(key: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
     if !matches!(node.value, Value::String(_)) {
         let expected =
             format!("Expected account message trace {key:?} to be a string or a map/struct, got %T");
         map_or(node, &expected)?;
     }
-    report.not_built(node, "message tracing");
+    report.warn_unsupported(node, "message tracing");
     Ok(())
 }
 
-fn check_nkey(node: &Node) -> Read<()> {
+fn check_nkey(node: &Node) -> ReadResult<()> {
     match &node.value {
         Value::String(key) if nkey::is_public(key, nkey::Role::Account) => Ok(()),
         other => {
-            let found = shown(other);
-            Err(complaint(
+            let found = display_value(other);
+            Err(error_at(
                 node,
                 format_args!("Not a valid public nkey for an account: {found:?}"),
             ))
@@ -142,7 +142,7 @@ fn check_nkey(node: &Node) -> Read<()> {
     }
 }
 
-fn limits(account: &mut AccountConfig, node: &Node, report: &mut Report) -> Read<()> {
+fn limits(account: &mut AccountConfig, node: &Node, report: &mut Report) -> ReadResult<()> {
     report.each_key(
         map_or(node, "Expected account limits to be a map/struct, got %T")?,
         |report, key, written, node| {
@@ -154,7 +154,7 @@ fn limits(account: &mut AccountConfig, node: &Node, report: &mut Report) -> Read
                     limit(node)?;
                 }
                 _ if node.is_variable => {}
-                _ => report.error(complaint(
+                _ => report.error(error_at(
                     node,
                     format_args!("Unknown field {written:?} parsing account limits"),
                 )),
@@ -166,12 +166,12 @@ fn limits(account: &mut AccountConfig, node: &Node, report: &mut Report) -> Read
 }
 
 /// Reads a limit; a negative value means no limit.
-fn limit(node: &Node) -> Read<Option<u32>> {
-    let limit = whole(node)?;
+fn limit(node: &Node) -> ReadResult<Option<u32>> {
+    let limit = integer(node)?;
     if limit < 0 {
         return Ok(None);
     }
     u32::try_from(limit)
         .map(Some)
-        .map_err(|_| complaint(node, "limit is too big"))
+        .map_err(|_| error_at(node, "limit is too big"))
 }

@@ -5,7 +5,9 @@ use nats_conf::Node;
 
 use super::draft::Draft;
 use super::permissions::permissions;
-use super::reading::{Complaint, Read, Report, complaint, empty_secret, map, seconds, secret, switch, text};
+use super::reading::{
+    ConfigError, ReadResult, Report, boolean, empty_secret, error_at, map, seconds, secret, text,
+};
 use super::users::{apply_default_permissions, duplicate, users};
 
 /// A longer timeout is probably an unquoted duration, and produces a warning.
@@ -18,7 +20,7 @@ pub(super) struct Authorization {
     pub password: String,
     pub token: String,
     /// The error for a token or password that is present but empty, as a template writes it for an unset variable.
-    empty_secret: Option<Complaint>,
+    empty_secret: Option<ConfigError>,
     pub timeout_seconds: f64,
     /// `Some` if the `users` key is present, even with an empty list.
     pub users: Option<Vec<UserConfig>>,
@@ -27,15 +29,15 @@ pub(super) struct Authorization {
 
 impl Authorization {
     /// Rejects an empty secret, unless another credential in the block still requires authentication.
-    pub fn check_secret(&self) -> Read<()> {
-        let is_guarded = !self.password.is_empty() || !self.token.is_empty() || self.users.is_some();
+    pub fn check_secret(&self) -> ReadResult<()> {
+        let requires_auth = !self.password.is_empty() || !self.token.is_empty() || self.users.is_some();
         match &self.empty_secret {
-            Some(complaint) if !is_guarded => Err(complaint.clone()),
+            Some(error) if !requires_auth => Err(error.clone()),
             _ => Ok(()),
         }
     }
 
-    fn secret(&mut self, what: &str, node: &Node) -> Read<String> {
+    fn secret(&mut self, what: &str, node: &Node) -> ReadResult<String> {
         let secret = secret(node)?;
         if secret.is_empty() {
             self.empty_secret = Some(empty_secret(what, node));
@@ -44,7 +46,7 @@ impl Authorization {
     }
 }
 
-pub(super) fn block(node: &Node, report: &mut Report) -> Read<Authorization> {
+pub(super) fn block(node: &Node, report: &mut Report) -> ReadResult<Authorization> {
     let mut auth = Authorization::default();
     report.each_key(map(node)?, |report, key, written, node| {
         match key {
@@ -57,7 +59,7 @@ pub(super) fn block(node: &Node, report: &mut Report) -> Read<Authorization> {
                 auth.default_permissions = Some(permissions(node, report)?);
             }
             "auth_callout" | "auth_hook" => report.refuse(node, "auth callout"),
-            "proxy_required" if switch(node)? => report.refuse(node, "a connection through a trusted proxy"),
+            "proxy_required" if boolean(node)? => report.refuse(node, "a connection through a trusted proxy"),
             "proxy_required" => {}
             _ => report.unknown_field(written, node),
         }
@@ -69,11 +71,11 @@ pub(super) fn block(node: &Node, report: &mut Report) -> Read<Authorization> {
     Ok(auth)
 }
 
-fn timeout(key: &str, node: &Node, report: &mut Report) -> Read<f64> {
+fn timeout(key: &str, node: &Node, report: &mut Report) -> ReadResult<f64> {
     let timeout = seconds("authorization", node)?;
     if timeout > LONG_TIMEOUT_SECONDS {
-        let written = super::permissions::shown(&node.value);
-        report.misuse(
+        let written = super::permissions::display_value(&node.value);
+        report.warn_misuse(
             key,
             node,
             &format!(
@@ -86,7 +88,7 @@ fn timeout(key: &str, node: &Node, report: &mut Report) -> Read<f64> {
 }
 
 /// Reads the top-level block.
-pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> Read<()> {
+pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
     let auth = block(node, report)?;
     auth.check_secret()?;
     draft.has_authorization = true;
@@ -96,29 +98,29 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
     draft.auth_timeout_seconds = auth.timeout_seconds;
     let has_user = !auth.user.is_empty() || !auth.password.is_empty();
     if has_user && !auth.token.is_empty() {
-        return Err(complaint(node, "Cannot have a user/pass and token"));
+        return Err(error_at(node, "Cannot have a user/pass and token"));
     }
     if auth.users.is_none() && draft.users.is_empty() {
         return Ok(());
     }
     if !auth.user.is_empty() {
-        return Err(complaint(
+        return Err(error_at(
             node,
             "Can not have a single user/pass and a users array",
         ));
     }
     if !auth.token.is_empty() {
-        return Err(complaint(node, "Can not have a token and a users array"));
+        return Err(error_at(node, "Can not have a token and a users array"));
     }
     let users = auth.users.unwrap_or_default();
     if users.is_empty() && draft.users.is_empty() {
-        report.unbuilt.push(format!(
+        report.notices.push(format!(
             "{}: authorization defines no users: authentication is disabled",
             node.at
         ));
     }
     match duplicate(&draft.users, &users) {
-        Some(reason) => Err(complaint(node, reason)),
+        Some(reason) => Err(error_at(node, reason)),
         None => {
             draft.users.extend(users);
             Ok(())

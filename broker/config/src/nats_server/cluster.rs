@@ -9,14 +9,14 @@ use percent_encoding::percent_decode_str;
 use super::authorization;
 use super::draft::{DEFAULT_HOST, Draft, port};
 use super::reading::{
-    Read, Report, complaint, host_port, map_or, split_host_port, switch, text, texts, whole,
+    ReadResult, Report, boolean, error_at, host_port, integer, map_or, split_host_port, text, texts,
 };
 use super::schema::{self, Key, Kind};
 use super::tls;
 use crate::options::{ClusterOptions, ClusterTls};
 
 /// Prefix of a bcrypt hash.
-const BCRYPT: &str = "$2";
+const BCRYPT_PREFIX: &str = "$2";
 
 const CLUSTER: &[Key] = &[
     Key {
@@ -29,7 +29,7 @@ const CLUSTER: &[Key] = &[
     },
     Key {
         names: &["port", "connect_retries", "pool_size", "ping_max"],
-        kind: Kind::Whole,
+        kind: Kind::Integer,
     },
     Key {
         names: &["host", "net", "cluster_advertise", "advertise"],
@@ -37,7 +37,7 @@ const CLUSTER: &[Key] = &[
     },
     Key {
         names: &["no_advertise", "connect_backoff"],
-        kind: Kind::Switch,
+        kind: Kind::Bool,
     },
     Key {
         names: &["authorization"],
@@ -92,21 +92,21 @@ pub(super) struct Cluster {
     pub listen_flag: String,
 }
 
-pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> Read<()> {
+pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
     let map = map_or(node, "Expected map to define cluster, got %T")?;
     schema::check(CLUSTER, map, report);
     let cluster = &mut draft.cluster;
     for (key, node) in map.iter() {
         // Invalid values were already reported by `schema::check`.
         match key.to_lowercase().as_str() {
-            "no_advertise" => draft.no_advertise = switch(node).unwrap_or_default(),
+            "no_advertise" => draft.no_advertise = boolean(node).unwrap_or_default(),
             "name" => cluster.name = text(node).unwrap_or_default().to_owned(),
             "listen" => {
                 if let Ok(address) = host_port(node) {
                     (cluster.host, cluster.port) = (address.host, address.port);
                 }
             }
-            "port" => cluster.port = whole(node).unwrap_or_default(),
+            "port" => cluster.port = integer(node).unwrap_or_default(),
             "host" | "net" => cluster.host = text(node).unwrap_or_default().to_owned(),
             "cluster_advertise" | "advertise" => {
                 cluster.advertise = text(node).unwrap_or_default().to_owned();
@@ -114,12 +114,12 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
             "routes" => cluster.routes = texts("routes", node, report).unwrap_or_default(),
             "tls" => {
                 if let Ok(tls) = tls::block(node, &mut Report::default()) {
-                    cluster.tls = Some(files(tls.config, node, report)?);
+                    cluster.tls = Some(cluster_tls(tls.config, node, report)?);
                 }
             }
             "authorization" => cluster.login = login(node, report)?,
             "permissions" => report.refuse(node, "route authorization"),
-            "accounts" => report.not_built(node, "per-account routing"),
+            "accounts" => report.warn_unsupported(node, "per-account routing"),
             _ => {}
         }
     }
@@ -127,13 +127,13 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
 }
 
 /// Reads the route credentials. As in nats-server, a block without a user name configures none.
-fn login(node: &Node, report: &mut Report) -> Read<Option<Login>> {
+fn login(node: &Node, report: &mut Report) -> ReadResult<Option<Login>> {
     let auth = authorization::block(node, &mut Report::default())?;
     auth.check_secret()?;
     if auth.default_permissions.is_some() {
         report.refuse(node, "route authorization");
     }
-    if auth.password.starts_with(BCRYPT) {
+    if auth.password.starts_with(BCRYPT_PREFIX) {
         report.refuse(node, "a bcrypt hash as the route password");
     }
     let login = Login {
@@ -144,7 +144,7 @@ fn login(node: &Node, report: &mut Report) -> Read<Option<Login>> {
 }
 
 /// Converts the route TLS settings. As in nats-server, routes always use mutual TLS, regardless of `verify`.
-fn files(tls: TlsConfig, node: &Node, report: &mut Report) -> Read<ClusterTls> {
+fn cluster_tls(tls: TlsConfig, node: &Node, report: &mut Report) -> ReadResult<ClusterTls> {
     if !tls.pinned_certs.is_empty() {
         report.refuse(node, "certificate pinning for routes");
     }
@@ -155,7 +155,7 @@ fn files(tls: TlsConfig, node: &Node, report: &mut Report) -> Read<ClusterTls> {
             key_file: tls.key_file,
             ca_file,
         }),
-        _ => Err(complaint(
+        _ => Err(error_at(
             node,
             "TLS between servers needs 'cert_file', 'key_file' and 'ca_file'",
         )),
@@ -183,7 +183,7 @@ impl Cluster {
             };
         }
         // Present the credentials from the route URLs or, if they have none, those that this server requires.
-        let shown = self.routes.iter().find_map(|route| login_of(route));
+        let presented = self.routes.iter().find_map(|route| login_of(route));
         let host = if self.host.is_empty() {
             DEFAULT_HOST
         } else {
@@ -201,7 +201,7 @@ impl Cluster {
             advertise: (!self.advertise.is_empty()).then_some(self.advertise),
             peers: peers.map(|route| address(route)).collect::<Result<_, _>>()?,
             tls: self.tls,
-            shown: shown.or_else(|| self.login.clone()),
+            own_login: presented.or_else(|| self.login.clone()),
             login: self.login,
             tags: self.tags,
             ..default
@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_say_where_servers_are() {
+    fn flags_set_listen_address_and_routes() {
         let resolve = |listen: &str, routes: &[&str]| {
             let cluster = Cluster {
                 listen_flag: listen.into(),
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_show_what_urls_say() {
+    fn route_credentials_come_from_urls() {
         let login = |user: &str, password: &str| {
             Some(Login {
                 user: user.to_owned(),
@@ -310,7 +310,7 @@ mod tests {
                 ..Cluster::default()
             };
             let options = cluster.resolve().unwrap();
-            (options.login, options.shown)
+            (options.login, options.own_login)
         };
         let plain = "nats://127.0.0.1:1";
         assert_eq!(resolve("6222", plain), (None, None));

@@ -5,10 +5,10 @@ use nats_conf::{Map, Node, Value};
 
 use super::draft::Draft;
 use super::reading::{
-    Read, Report, complaint, duration_ns, go_type, host_port, map_or, switch, text, texts, whole,
+    ReadResult, Report, boolean, duration_ns, error_at, go_type, host_port, integer, map_or, text, texts,
 };
 use super::schema;
-use super::{accounts, authorization, cluster, jetstream, mqtt, tls, unbuilt, websocket};
+use super::{accounts, authorization, cluster, jetstream, mqtt, tls, unsupported, websocket};
 
 /// Minimum `lame_duck_duration`.
 const MIN_LAME_DUCK_NS: i64 = 30 * SECOND;
@@ -21,7 +21,7 @@ pub(super) fn read(draft: &mut Draft, file: &Map, report: &mut Report) {
             || limits(draft, key, node, report)?
             || identities(draft, key, node, report)?
             || blocks(draft, key, node, report)?
-            || without_effect(key, node)?;
+            || ignored_keys(key, node)?;
         if !is_read {
             report.unknown_field(written, node);
         }
@@ -30,17 +30,17 @@ pub(super) fn read(draft: &mut Draft, file: &Map, report: &mut Report) {
 }
 
 /// Reads a listener key. Like the functions below, returns whether it recognized `key`.
-fn listeners(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Read<bool> {
+fn listeners(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
         "listen" => {
             let address = host_port(node)?;
             (draft.host, draft.port) = (address.host, address.port);
         }
-        "port" => draft.port = whole(node)?,
+        "port" => draft.port = integer(node)?,
         "host" | "net" => draft.host = text(node)?.to_owned(),
         "client_advertise" => draft.client_advertise = text(node)?.to_owned(),
         "server_name" if text(node)?.contains(' ') => {
-            return Err(complaint(node, "server name cannot contain spaces"));
+            return Err(error_at(node, "server name cannot contain spaces"));
         }
         "server_name" => draft.server_name = text(node)?.to_owned(),
         "http" => {
@@ -51,116 +51,116 @@ fn listeners(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> 
             let address = host_port(node)?;
             (draft.http_host, draft.https_port) = (address.host, address.port);
         }
-        "http_port" | "monitor_port" => draft.http_port = whole(node)?,
-        "https_port" => draft.https_port = whole(node)?,
+        "http_port" | "monitor_port" => draft.http_port = integer(node)?,
+        "https_port" => draft.https_port = integer(node)?,
         "http_base_path" => draft.http_base_path = text(node)?.to_owned(),
         "tls" => draft.tls = Some(tls::block(node, report)?),
-        "allow_non_tls" => draft.allow_non_tls = switch(node)?,
+        "allow_non_tls" => draft.allow_non_tls = boolean(node)?,
         "websocket" | "ws" => websocket::directive(&mut draft.websocket, node, report)?,
-        "proxy_protocol" if switch(node)? => report.refuse(node, "the PROXY protocol"),
+        "proxy_protocol" if boolean(node)? => report.refuse(node, "the PROXY protocol"),
         "proxy_protocol" => {}
         _ => return Ok(false),
     }
     Ok(true)
 }
 
-fn logging(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Read<bool> {
+fn logging(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
-        "debug" => draft.debug = switch(node)?,
-        "trace" => draft.trace = switch(node)?,
+        "debug" => draft.debug = boolean(node)?,
+        "trace" => draft.trace = boolean(node)?,
         // In nats-server, this also traces its internal clients, which do not exist here.
-        "trace_verbose" => draft.trace = switch(node)?,
+        "trace_verbose" => draft.trace = boolean(node)?,
         "trace_headers" => {
-            draft.trace = switch(node)?;
+            draft.trace = boolean(node)?;
             draft.trace_headers = draft.trace;
         }
-        "logtime" => draft.no_log_time = !switch(node)?,
-        "logtime_utc" => draft.log_time_utc = switch(node)?,
+        "logtime" => draft.no_log_time = !boolean(node)?,
+        "logtime_utc" => draft.log_time_utc = boolean(node)?,
         "logfile" | "log_file" => draft.log_file = text(node)?.to_owned(),
         "pidfile" | "pid_file" => draft.pid_file = text(node)?.to_owned(),
         "ports_file_dir" => draft.ports_file_dir = text(node)?.to_owned(),
         "logfile_size_limit" | "log_size_limit" | "logfile_max_num" | "log_max_num" => {
-            whole(node)?;
-            report.not_built(node, "rotating the log file");
+            integer(node)?;
+            report.warn_unsupported(node, "rotating the log file");
         }
         "syslog" => {
-            if switch(node)? {
-                report.not_built(node, "syslog");
+            if boolean(node)? {
+                report.warn_unsupported(node, "syslog");
             }
         }
         "remote_syslog" => {
             text(node)?;
-            report.not_built(node, "syslog");
+            report.warn_unsupported(node, "syslog");
         }
-        "max_traced_msg_len" => draft.max_traced_bytes = whole(node)?,
+        "max_traced_msg_len" => draft.max_traced_bytes = integer(node)?,
         "prof_port" => {
-            whole(node)?;
-            report.not_built(node, "a profiling port");
+            integer(node)?;
+            report.warn_unsupported(node, "a profiling port");
         }
         _ => return Ok(false),
     }
     Ok(true)
 }
 
-fn limits(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Read<bool> {
+fn limits(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
-        "max_control_line" => draft.max_control_line = small(key, node)?,
-        "max_payload" => draft.max_payload = small(key, node)?,
-        "max_pending" => draft.max_pending = whole(node)?,
-        "max_connections" | "max_conn" => draft.max_connections = Some(whole(node)?),
-        "max_subscriptions" | "max_subs" => draft.max_subscriptions = whole(node)?,
+        "max_control_line" => draft.max_control_line = int32(key, node)?,
+        "max_payload" => draft.max_payload = int32(key, node)?,
+        "max_pending" => draft.max_pending = integer(node)?,
+        "max_connections" | "max_conn" => draft.max_connections = Some(integer(node)?),
+        "max_subscriptions" | "max_subs" => draft.max_subscriptions = integer(node)?,
         "max_sub_tokens" | "max_subscription_tokens" => {
-            draft.max_subscription_tokens = match whole(node)? {
-                256.. => return Err(complaint(node, format_args!("{key} value is too big"))),
-                ..=0 => return Err(complaint(node, format_args!("{key} value can not be negative"))),
+            draft.max_subscription_tokens = match integer(node)? {
+                256.. => return Err(error_at(node, format_args!("{key} value is too big"))),
+                ..=0 => return Err(error_at(node, format_args!("{key} value can not be negative"))),
                 tokens => tokens,
             }
         }
         "ping_interval" => draft.ping_interval_ns = duration_ns(key, node, report)?,
-        "ping_max" => draft.ping_max = whole(node)?,
+        "ping_max" => draft.ping_max = integer(node)?,
         "write_deadline" => draft.write_deadline_ns = duration_ns(key, node, report)?,
         "write_timeout" => {
             if schema::write_policy(node)? == "retry" {
-                report.not_built(node, "keeping slow consumers connected");
+                report.warn_unsupported(node, "keeping slow consumers connected");
             }
         }
         "lame_duck_duration" => draft.lame_duck_duration_ns = lame_duck_duration(node)?,
         "lame_duck_grace_period" => draft.lame_duck_grace_ns = lame_duck_grace(node)?,
-        "no_header_support" => draft.no_header_support = switch(node)?,
+        "no_header_support" => draft.no_header_support = boolean(node)?,
         _ => return Ok(false),
     }
     Ok(true)
 }
 
 /// Reads an integer that nats-server stores in 32 bits.
-fn small(key: &str, node: &Node) -> Read<i64> {
-    let number = whole(node)?;
+fn int32(key: &str, node: &Node) -> ReadResult<i64> {
+    let number = integer(node)?;
     if number > i64::from(i32::MAX) {
-        return Err(complaint(node, format_args!("{key} value is too big")));
+        return Err(error_at(node, format_args!("{key} value is too big")));
     }
     Ok(number)
 }
 
-fn lame_duck_duration(node: &Node) -> Read<i64> {
+fn lame_duck_duration(node: &Node) -> ReadResult<i64> {
     let ns = duration::parse(text(node)?)
-        .map_err(|error| complaint(node, format_args!("error parsing lame_duck_duration: {error}")))?;
+        .map_err(|error| error_at(node, format_args!("error parsing lame_duck_duration: {error}")))?;
     if ns < MIN_LAME_DUCK_NS {
         let found = duration::show(ns);
         let reason = format!("invalid lame_duck_duration of {found}, minimum is 30 seconds");
-        return Err(complaint(node, reason));
+        return Err(error_at(node, reason));
     }
     Ok(ns)
 }
 
-fn lame_duck_grace(node: &Node) -> Read<i64> {
+fn lame_duck_grace(node: &Node) -> ReadResult<i64> {
     let ns = duration::parse(text(node)?).map_err(|error| {
-        complaint(
+        error_at(
             node,
             format_args!("error parsing lame_duck_grace_period: {error}"),
         )
     })?;
     if ns < 0 {
-        return Err(complaint(
+        return Err(error_at(
             node,
             "invalid lame_duck_grace_period, needs to be positive",
         ));
@@ -168,7 +168,7 @@ fn lame_duck_grace(node: &Node) -> Read<i64> {
     Ok(ns)
 }
 
-fn identities(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Read<bool> {
+fn identities(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
         "server_tags" => draft.cluster.tags = texts("tags", node, report)?,
         "authorization" => authorization::directive(draft, node, report)?,
@@ -176,10 +176,10 @@ fn identities(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
         "no_auth_user" => draft.no_auth_user = text(node)?.to_owned(),
         "system_account" | "system" => match &node.value {
             Value::String(name) => draft.system_account.clone_from(name),
-            _ => return Err(complaint(node, "system account name must be a string")),
+            _ => return Err(error_at(node, "system account name must be a string")),
         },
         "no_system_account" | "no_system" | "no_sys_acc" => {
-            switch(node)?;
+            boolean(node)?;
         }
         "operator"
         | "operators"
@@ -203,27 +203,27 @@ fn identities(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
     Ok(true)
 }
 
-fn blocks(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Read<bool> {
+fn blocks(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
         "jetstream" => jetstream::directive(draft, node, report)?,
         "store_dir" | "storedir" => draft.set_store_dir(node, text(node)?)?,
         "cluster" => cluster::directive(draft, node, report)?,
-        "gateway" => unbuilt::gateway(node, report)?,
-        "leaf" | "leafnodes" => unbuilt::leafnodes(node, report)?,
+        "gateway" => unsupported::gateway(node, report)?,
+        "leaf" | "leafnodes" => unsupported::leafnodes(node, report)?,
         "mqtt" => mqtt::directive(&mut draft.mqtt, node, report)?,
         "ocsp" => ocsp(node, report)?,
         "ocsp_cache" => ocsp_cache(node, report)?,
         "mappings" | "maps" => accounts::mappings(node, report)?,
         "proxies" => {
             map_or(node, "expected proxies to be a map/struct, got %T")?;
-            report.not_built(node, "trusting proxies");
+            report.warn_unsupported(node, "trusting proxies");
         }
         _ => return Ok(false),
     }
     Ok(true)
 }
 
-fn ocsp(node: &Node, report: &mut Report) -> Read<()> {
+fn ocsp(node: &Node, report: &mut Report) -> ReadResult<()> {
     let is_off = match &node.value {
         Value::Bool(on) => !on,
         Value::Map(map) => map.get("mode").is_some_and(
@@ -231,7 +231,7 @@ fn ocsp(node: &Node, report: &mut Report) -> Read<()> {
         ),
         other => {
             let found = go_type(other);
-            return Err(complaint(
+            return Err(error_at(
                 node,
                 format_args!("error parsing ocsp config: unsupported type {found}"),
             ));
@@ -243,22 +243,22 @@ fn ocsp(node: &Node, report: &mut Report) -> Read<()> {
     Ok(())
 }
 
-fn ocsp_cache(node: &Node, report: &mut Report) -> Read<()> {
+fn ocsp_cache(node: &Node, report: &mut Report) -> ReadResult<()> {
     if !matches!(node.value, Value::Bool(_)) {
         map_or(node, "error parsing tags: unsupported type %T")?;
     }
-    report.not_built(node, "OCSP");
+    report.warn_unsupported(node, "OCSP");
     Ok(())
 }
 
 /// Type-checks and ignores keys that tune nats-server's internals, or only affect unsupported features.
-fn without_effect(key: &str, node: &Node) -> Read<bool> {
+fn ignored_keys(key: &str, node: &Node) -> ReadResult<bool> {
     match key {
         "disable_sublist_cache" | "no_sublist_cache" | "no_fast_producer_stall" => {
-            switch(node)?;
+            boolean(node)?;
         }
         "connect_error_reports" | "reconnect_error_reports" | "max_closed_clients" | "prof_block_rate" => {
-            whole(node)?;
+            integer(node)?;
         }
         "server_metadata" => {
             map_or(node, "error parsing metadata: unsupported type %T")?;

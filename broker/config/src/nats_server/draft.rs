@@ -7,7 +7,7 @@ use nats_conf::Node;
 
 use super::cluster::Cluster;
 use super::mqtt::Mqtt;
-use super::reading::{Read, complaint};
+use super::reading::{ReadResult, error_at};
 use super::tls::Tls;
 use super::websocket::Websocket;
 use crate::options::{AccountStreams, StreamLimits};
@@ -123,11 +123,11 @@ impl Default for JetStream {
 
 impl Draft {
     /// Sets the store directory. It is an error if the file or a flag has already set it.
-    pub fn set_store_dir(&mut self, node: &Node, folder: &str) -> Read<()> {
+    pub fn set_store_dir(&mut self, node: &Node, dir: &str) -> ReadResult<()> {
         if !self.store_dir.is_empty() {
-            return Err(complaint(node, "Duplicate 'store_dir' configuration"));
+            return Err(error_at(node, "Duplicate 'store_dir' configuration"));
         }
-        folder.clone_into(&mut self.store_dir);
+        dir.clone_into(&mut self.store_dir);
         Ok(())
     }
 }

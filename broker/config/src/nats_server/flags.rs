@@ -10,62 +10,62 @@ use crate::secret;
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    Switch,
-    Whole,
+    Bool,
+    Integer,
     Text,
 }
 
 /// All flags, each with its aliases. The first name is the one used in this code.
 const FLAGS: &[(&[&str], Kind)] = &[
-    (&["help", "h"], Kind::Switch),
-    (&["version", "v"], Kind::Switch),
-    (&["help_tls"], Kind::Switch),
-    (&["test", "t"], Kind::Switch),
+    (&["help", "h"], Kind::Bool),
+    (&["version", "v"], Kind::Bool),
+    (&["help_tls"], Kind::Bool),
+    (&["test", "t"], Kind::Bool),
     (&["config", "c"], Kind::Text),
     (&["signal", "sl"], Kind::Text),
     (&["addr", "a", "net"], Kind::Text),
-    (&["port", "p"], Kind::Whole),
+    (&["port", "p"], Kind::Integer),
     (&["server_name", "n", "name"], Kind::Text),
     (&["client_advertise"], Kind::Text),
-    (&["http_port", "m"], Kind::Whole),
-    (&["https_port", "ms"], Kind::Whole),
+    (&["http_port", "m"], Kind::Integer),
+    (&["https_port", "ms"], Kind::Integer),
     (&["pid", "P"], Kind::Text),
     (&["ports_file_dir"], Kind::Text),
     (&["log", "l"], Kind::Text),
-    (&["log_size_limit"], Kind::Whole),
-    (&["logtime", "T"], Kind::Switch),
-    (&["logtime_utc"], Kind::Switch),
-    (&["syslog", "s"], Kind::Switch),
+    (&["log_size_limit"], Kind::Integer),
+    (&["logtime", "T"], Kind::Bool),
+    (&["logtime_utc"], Kind::Bool),
+    (&["syslog", "s"], Kind::Bool),
     (&["remote_syslog", "r"], Kind::Text),
-    (&["debug", "D"], Kind::Switch),
-    (&["trace", "V"], Kind::Switch),
-    (&["DV"], Kind::Switch),
-    (&["DVV"], Kind::Switch),
-    (&["VV"], Kind::Switch),
-    (&["max_traced_msg_len"], Kind::Whole),
+    (&["debug", "D"], Kind::Bool),
+    (&["trace", "V"], Kind::Bool),
+    (&["DV"], Kind::Bool),
+    (&["DVV"], Kind::Bool),
+    (&["VV"], Kind::Bool),
+    (&["max_traced_msg_len"], Kind::Integer),
     (&["user"], Kind::Text),
     (&["pass"], Kind::Text),
     (&["auth"], Kind::Text),
-    (&["tls"], Kind::Switch),
-    (&["tlsverify"], Kind::Switch),
+    (&["tls"], Kind::Bool),
+    (&["tlsverify"], Kind::Bool),
     (&["tlscert"], Kind::Text),
     (&["tlskey"], Kind::Text),
     (&["tlscacert"], Kind::Text),
-    (&["jetstream", "js"], Kind::Switch),
+    (&["jetstream", "js"], Kind::Bool),
     (&["store_dir", "sd"], Kind::Text),
     (&["routes"], Kind::Text),
     (&["cluster", "cluster_listen"], Kind::Text),
     (&["cluster_name"], Kind::Text),
     (&["cluster_advertise"], Kind::Text),
-    (&["connect_retries"], Kind::Whole),
-    (&["no_advertise"], Kind::Switch),
-    (&["profile"], Kind::Whole),
+    (&["connect_retries"], Kind::Integer),
+    (&["no_advertise"], Kind::Bool),
+    (&["profile"], Kind::Integer),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Value {
-    Switch(bool),
-    Whole(i64),
+    Bool(bool),
+    Integer(i64),
     Text(String),
 }
 
@@ -107,7 +107,7 @@ pub(super) fn parse(args: &[OsString]) -> Result<Flags, String> {
             return Err(format!("flag provided but not defined: -{name}"));
         };
         let value = match (kind, value) {
-            (Kind::Switch, None) => Value::Switch(true),
+            (Kind::Bool, None) => Value::Bool(true),
             (_, Some(text)) => kind.read(name, text)?,
             (_, None) => {
                 let text = args
@@ -126,13 +126,13 @@ impl Kind {
     fn read(self, name: &str, text: String) -> Result<Value, String> {
         match self {
             Self::Text => Ok(Value::Text(text)),
-            Self::Switch => match text.as_str() {
-                "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Switch(true)),
-                "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Switch(false)),
+            Self::Bool => match text.as_str() {
+                "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
+                "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
                 _ => Err(format!("invalid boolean value {text:?} for -{name}: parse error")),
             },
-            Self::Whole => whole(&text)
-                .map(Value::Whole)
+            Self::Integer => parse_integer(&text)
+                .map(Value::Integer)
                 .map_err(|reason| format!("invalid value {text:?} for flag -{name}: {reason}")),
         }
     }
@@ -142,7 +142,7 @@ impl Kind {
 const SECRETS: &[(&str, &str)] = &[("auth", "token"), ("pass", "password")];
 
 /// Parses an integer: decimal, or with one of Go's prefixes (0x, 0o, 0b, 0).
-fn whole(text: &str) -> Result<i64, &'static str> {
+fn parse_integer(text: &str) -> Result<i64, &'static str> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -170,20 +170,20 @@ impl Flags {
         }
     }
 
-    pub fn switch(&self, name: &str) -> Option<bool> {
+    pub fn boolean(&self, name: &str) -> Option<bool> {
         match self.values.get(name) {
-            Some(Value::Switch(on)) => Some(*on),
+            Some(Value::Bool(on)) => Some(*on),
             _ => None,
         }
     }
 
     pub fn is_on(&self, name: &str) -> bool {
-        self.switch(name) == Some(true)
+        self.boolean(name) == Some(true)
     }
 
-    fn whole(&self, name: &str) -> Option<i64> {
+    fn integer(&self, name: &str) -> Option<i64> {
         match self.values.get(name) {
-            Some(Value::Whole(number)) => Some(*number),
+            Some(Value::Integer(number)) => Some(*number),
             _ => None,
         }
     }
@@ -232,7 +232,7 @@ impl Flags {
             ("https_port", &mut draft.https_port),
             ("max_traced_msg_len", &mut draft.max_traced_bytes),
         ] {
-            *target = self.whole(name).unwrap_or(*target);
+            *target = self.integer(name).unwrap_or(*target);
         }
         for (name, target) in [
             ("logtime_utc", &mut draft.log_time_utc),
@@ -240,10 +240,10 @@ impl Flags {
             ("no_advertise", &mut draft.no_advertise),
             ("tlsverify", &mut draft.flag_tls.verify),
         ] {
-            *target = self.switch(name).unwrap_or(*target);
+            *target = self.boolean(name).unwrap_or(*target);
         }
         self.apply_logging(draft);
-        draft.flag_tls.on = self.switch("tls");
+        draft.flag_tls.on = self.boolean("tls");
         draft.flag_tls.given = self.values.keys().any(|name| name.starts_with("tls"));
         if let Some(listen) = self.text("cluster") {
             listen.clone_into(&mut draft.cluster.listen_flag);
@@ -254,18 +254,18 @@ impl Flags {
     }
 
     fn apply_logging(&self, draft: &mut Draft) {
-        if let Some(on) = self.switch("logtime") {
+        if let Some(on) = self.boolean("logtime") {
             draft.no_log_time = !on;
         }
-        let both = self.switch("DVV").or(self.switch("DV"));
-        let debug = both.or(self.switch("debug"));
-        let trace = self.switch("VV").or(both).or(self.switch("trace"));
+        let both = self.boolean("DVV").or(self.boolean("DV"));
+        let debug = both.or(self.boolean("debug"));
+        let trace = self.boolean("VV").or(both).or(self.boolean("trace"));
         draft.debug = debug.unwrap_or(draft.debug);
         draft.trace = trace.unwrap_or(draft.trace);
     }
 
     /// Returns a warning for each given flag that is not supported.
-    pub fn unbuilt(&self) -> Vec<String> {
+    pub fn unsupported_warnings(&self) -> Vec<String> {
         let settings = [
             ("log_size_limit", "rotating the log file"),
             ("syslog", "syslog"),
@@ -275,7 +275,7 @@ impl Flags {
         let is_given = |name: &str| {
             self.values
                 .get(name)
-                .is_some_and(|value| *value != Value::Switch(false))
+                .is_some_and(|value| *value != Value::Bool(false))
         };
         settings
             .iter()
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn one_dash_is_as_good_as_two_and_values_follow_or_are_attached() {
+    fn dashes_and_values_follow_go_flag_syntax() {
         for line in [
             "-p 4223",
             "--p 4223",
@@ -304,16 +304,16 @@ mod tests {
             "-p 1 -port 0x107f",
         ] {
             assert_eq!(
-                parse(line).unwrap_or_default().whole("port"),
+                parse(line).unwrap_or_default().integer("port"),
                 Some(4223),
                 "{line}"
             );
         }
         let flags = parse("-sd=d -js -DV --tls=false -p -1 --store_dir e").unwrap_or_default();
         assert_eq!(flags.text("store_dir"), Some("e"));
-        assert_eq!(flags.whole("port"), Some(-1));
+        assert_eq!(flags.integer("port"), Some(-1));
         assert!(flags.is_on("jetstream") && flags.is_on("DV"));
-        assert_eq!(flags.switch("tls"), Some(false));
+        assert_eq!(flags.boolean("tls"), Some(false));
         assert_eq!(
             parse("-js true -p 1").unwrap_or_default().rest,
             ["true", "-p", "1"]
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_flags_read_as_go_prints_them() {
+    fn flag_errors_match_go() {
         for (line, error) in [
             ("-foo", "flag provided but not defined: -foo"),
             ("--test", "flag provided but not defined: -test"),

@@ -4,8 +4,8 @@ use mainstem_text::duration;
 use nats_conf::{Node, Value};
 
 use super::draft::Draft;
-use super::permissions::shown;
-use super::reading::{Read, Report, complaint, go_type, map_or, switch, text, whole};
+use super::permissions::display_value;
+use super::reading::{ReadResult, Report, boolean, error_at, go_type, integer, map_or, text};
 use super::schema::{self, Key, Kind};
 use crate::options::{AccountStreams, StreamLimits};
 
@@ -17,7 +17,7 @@ const CIPHER: Key = Key {
 const BATCH: &[Key] = &[
     Key {
         names: &["max_inflight_per_stream", "max_inflight_total", "max_msgs"],
-        kind: Kind::Whole,
+        kind: Kind::Integer,
     },
     Key {
         names: &["timeout"],
@@ -28,7 +28,7 @@ const BATCH: &[Key] = &[
 const LIMITS: &[Key] = &[
     Key {
         names: &["max_ack_pending", "max_ha_assets", "max_request_batch"],
-        kind: Kind::Whole,
+        kind: Kind::Integer,
     },
     Key {
         names: &["duplicate_window"],
@@ -47,7 +47,7 @@ const TPM: &[Key] = &[
     },
     Key {
         names: &["pcr"],
-        kind: Kind::Whole,
+        kind: Kind::Integer,
     },
     CIPHER,
 ];
@@ -55,7 +55,7 @@ const TPM: &[Key] = &[
 const SERVER: &[Key] = &[
     Key {
         names: &["strict", "enable", "enabled", "meta_compact_sync"],
-        kind: Kind::Switch,
+        kind: Kind::Bool,
     },
     Key {
         names: &[
@@ -99,7 +99,7 @@ const SERVER: &[Key] = &[
     },
     Key {
         names: &["max_buffered_msgs", "request_queue_limit", "info_queue_limit"],
-        kind: Kind::Whole,
+        kind: Kind::Integer,
     },
     Key {
         names: &["meta_compact"],
@@ -145,11 +145,11 @@ const ACCOUNT: &[Key] = &[
             "store_max_stream_bytes",
             "max_ack_pending",
         ],
-        kind: Kind::Whole,
+        kind: Kind::Integer,
     },
     Key {
         names: &["max_bytes_required", "max_stream_bytes", "max_bytes"],
-        kind: Kind::Switch,
+        kind: Kind::Bool,
     },
     Key {
         names: &["cluster_traffic"],
@@ -161,7 +161,7 @@ const ACCOUNT: &[Key] = &[
 ];
 
 /// Reads the top-level block.
-pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> Read<()> {
+pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> ReadResult<()> {
     let Value::Map(map) = &node.value else {
         draft.jetstream.enabled = is_enabled(node)?;
         return Ok(());
@@ -176,13 +176,13 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
     Ok(())
 }
 
-fn server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Read<()> {
+fn server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
     let jetstream = &mut draft.jetstream;
     match key {
-        "enable" | "enabled" => jetstream.enabled = switch(node)?,
+        "enable" | "enabled" => jetstream.enabled = boolean(node)?,
         "store" | "store_dir" | "storedir" => draft.set_store_dir(node, text(node)?)?,
         "domain" => text(node)?.clone_into(&mut jetstream.domain),
-        "strict" => jetstream.strict = switch(node)?,
+        "strict" => jetstream.strict = boolean(node)?,
         "max_memory_store" | "max_mem_store" | "max_mem" => {
             jetstream.max_memory = Some(schema::size(key, node)?);
         }
@@ -197,7 +197,7 @@ fn server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
                 limit(&mut jetstream.limits, &key.to_lowercase(), node, report);
             }
         }
-        _ => report.not_built(node, "this JetStream option"),
+        _ => report.warn_unsupported(node, "this JetStream option"),
     }
     Ok(())
 }
@@ -206,7 +206,7 @@ fn server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
 fn limit(limits: &mut StreamLimits, key: &str, node: &Node, report: &mut Report) {
     let positive = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
     let count = || {
-        let count = whole(node).ok().and_then(positive);
+        let count = integer(node).ok().and_then(positive);
         count.map(|count| u32::try_from(count).unwrap_or(u32::MAX))
     };
     let time_ms = || {
@@ -230,12 +230,16 @@ fn limit(limits: &mut StreamLimits, key: &str, node: &Node, report: &mut Report)
         "batch.max_inflight_total" => limits.max_batch_inflight_total = count(),
         "batch.max_msgs" => limits.max_batch_size = count(),
         "batch.timeout" => limits.max_batch_timeout_ms = time_ms(),
-        _ => report.not_built(node, "this stream limit"),
+        _ => report.warn_unsupported(node, "this stream limit"),
     }
 }
 
 /// Reads an account's JetStream limits; `None` if JetStream is disabled for it.
-pub(super) fn of_account(name: &str, node: &Node, report: &mut Report) -> Read<Option<AccountStreams>> {
+pub(super) fn account_limits(
+    name: &str,
+    node: &Node,
+    report: &mut Report,
+) -> ReadResult<Option<AccountStreams>> {
     let mut account = AccountStreams {
         name: name.to_owned(),
         ..AccountStreams::default()
@@ -252,7 +256,7 @@ pub(super) fn of_account(name: &str, node: &Node, report: &mut Report) -> Read<O
 
 /// Reads one of an account's limits. Type errors were already reported.
 fn account_key(account: &mut AccountStreams, key: &str, node: &Node) {
-    let bytes = whole(node).ok().and_then(|bytes| u64::try_from(bytes).ok());
+    let bytes = integer(node).ok().and_then(|bytes| u64::try_from(bytes).ok());
     let count = bytes.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
     match key {
         "max_memory" | "max_mem" | "mem" | "memory" => account.max_memory_bytes = bytes,
@@ -264,27 +268,27 @@ fn account_key(account: &mut AccountStreams, key: &str, node: &Node) {
         "mem_max_stream_bytes" | "memory_max_stream_bytes" => account.max_memory_stream_bytes = bytes,
         "disk_max_stream_bytes" | "store_max_stream_bytes" => account.max_store_stream_bytes = bytes,
         "max_bytes_required" | "max_stream_bytes" | "max_bytes" => {
-            account.max_bytes_required = switch(node).unwrap_or_default();
+            account.max_bytes_required = boolean(node).unwrap_or_default();
         }
         _ => {}
     }
 }
 
-fn is_enabled(node: &Node) -> Read<bool> {
+fn is_enabled(node: &Node) -> ReadResult<bool> {
     match &node.value {
         Value::Bool(on) => Ok(*on),
         Value::String(word) => match word.to_lowercase().as_str() {
             "enabled" | "enable" => Ok(true),
             "disabled" | "disable" => Ok(false),
             _ => {
-                let found = shown(&node.value);
+                let found = display_value(&node.value);
                 let reason = format!("Expected 'enabled' or 'disabled' for string value, got '{found}'");
-                Err(complaint(node, reason))
+                Err(error_at(node, reason))
             }
         },
         other => {
             let found = go_type(other);
-            Err(complaint(
+            Err(error_at(
                 node,
                 format_args!("Expected map, bool or string to define JetStream, got {found}"),
             ))

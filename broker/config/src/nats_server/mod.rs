@@ -35,7 +35,7 @@ mod subject;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod unbuilt;
+mod unsupported;
 mod users;
 mod websocket;
 
@@ -228,10 +228,10 @@ fn load(flags: &Flags, args: &[OsString]) -> Result<Options, String> {
         draft = file.draft;
         digest = Some(file.digest);
         warnings.extend(file.report.warnings);
-        warnings.extend(file.report.unbuilt);
+        warnings.extend(file.report.notices);
     }
     flags.apply(&mut draft);
-    warnings.extend(flags.unbuilt());
+    warnings.extend(flags.unsupported_warnings());
     let options = resolve::options(draft)?;
     warnings.extend(options.warnings);
     Ok(Options {

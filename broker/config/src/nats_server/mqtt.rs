@@ -4,9 +4,9 @@ use front_mqtt::config::MqttConfig;
 use nats_conf::Node;
 
 use super::draft::{DEFAULT_HOST, port};
-use super::reading::{Read, Report, host_port, map_or, text, whole};
+use super::reading::{ReadResult, Report, host_port, integer, map_or, text};
 use super::tls::{self, Tls};
-use super::unbuilt;
+use super::unsupported;
 
 /// An `mqtt` block, before defaults are applied.
 #[derive(Debug, Default)]
@@ -19,25 +19,27 @@ pub(super) struct Mqtt {
     max_ack_pending: i64,
 }
 
-pub(super) fn directive(mqtt: &mut Mqtt, node: &Node, report: &mut Report) -> Read<()> {
-    unbuilt::mqtt(node, report)?;
+pub(super) fn directive(mqtt: &mut Mqtt, node: &Node, report: &mut Report) -> ReadResult<()> {
+    unsupported::mqtt(node, report)?;
     // The call above has reported all errors, so discard those of this second pass.
-    let mut said = Report::default();
-    said.each_key(map_or(node, "")?, |said, key, _, node| mqtt.key(key, node, said));
+    let mut discarded = Report::default();
+    discarded.each_key(map_or(node, "")?, |discarded, key, _, node| {
+        mqtt.key(key, node, discarded)
+    });
     Ok(())
 }
 
 impl Mqtt {
-    fn key(&mut self, key: &str, node: &Node, report: &mut Report) -> Read<()> {
+    fn key(&mut self, key: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
         match key {
             "listen" => {
                 let address = host_port(node)?;
                 (self.host, self.port) = (address.host, address.port);
             }
-            "port" => self.port = whole(node)?,
+            "port" => self.port = integer(node)?,
             "host" | "net" => self.host = text(node)?.to_owned(),
             "tls" => self.tls = Some(tls::block(node, report)?),
-            "max_ack_pending" | "max_pending" | "max_inflight" => self.max_ack_pending = whole(node)?,
+            "max_ack_pending" | "max_pending" | "max_inflight" => self.max_ack_pending = integer(node)?,
             _ => {}
         }
         Ok(())
@@ -45,11 +47,11 @@ impl Mqtt {
 
     /// Applies defaults. Without a port, MQTT is disabled.
     pub fn resolve(self) -> Result<MqttConfig, String> {
-        let own = MqttConfig::default();
+        let defaults = MqttConfig::default();
         if self.port == 0 {
             return Ok(MqttConfig {
                 enabled: false,
-                ..own
+                ..defaults
             });
         }
         let host = Some(self.host).filter(|host| !host.is_empty());
@@ -58,10 +60,10 @@ impl Mqtt {
             port: Some(port(self.port)?),
             tls: self.tls.map(Tls::for_listener).transpose()?,
             max_inflight: match u16::try_from(self.max_ack_pending) {
-                Ok(0) | Err(_) => own.max_inflight,
+                Ok(0) | Err(_) => defaults.max_inflight,
                 Ok(messages) => messages,
             },
-            ..own
+            ..defaults
         })
     }
 }

@@ -4,13 +4,13 @@ use mainstem_core::config::{Permissions, ResponsePermission, SubjectPermission};
 use mainstem_text::duration;
 use nats_conf::{Node, Value};
 
-use super::reading::{Read, Report, complaint, go_type, map, whole};
+use super::reading::{ReadResult, Report, error_at, go_type, integer, map};
 use super::subject;
 
-pub(super) fn permissions(node: &Node, report: &mut Report) -> Read<Permissions> {
+pub(super) fn permissions(node: &Node, report: &mut Report) -> ReadResult<Permissions> {
     let Value::Map(map) = &node.value else {
-        let found = shown(&node.value);
-        return Err(complaint(
+        let found = display_value(&node.value);
+        return Err(error_at(
             node,
             format_args!("Expected permissions to be a map/struct, got {found}"),
         ));
@@ -34,14 +34,14 @@ pub(super) fn permissions(node: &Node, report: &mut Report) -> Read<Permissions>
     Ok(permissions)
 }
 
-fn unknown(key: &str, node: &Node, place: &str, report: &mut Report) {
+fn unknown(key: &str, node: &Node, context: &str, report: &mut Report) {
     if !node.is_variable {
-        report.error(complaint(node, format_args!("Unknown field {key:?} {place}")));
+        report.error(error_at(node, format_args!("Unknown field {key:?} {context}")));
     }
 }
 
 /// Reads one subject, an array of subjects, or a map with `allow` and `deny`.
-fn subjects(node: &Node, with_queue: bool, report: &mut Report) -> Read<SubjectPermission> {
+fn subjects(node: &Node, with_queue: bool, report: &mut Report) -> ReadResult<SubjectPermission> {
     let mut permission = SubjectPermission::default();
     let Value::Map(map) = &node.value else {
         permission.allow = allowed(list(node, with_queue)?);
@@ -52,7 +52,7 @@ fn subjects(node: &Node, with_queue: bool, report: &mut Report) -> Read<SubjectP
             "allow" => permission.allow = allowed(list(node, with_queue)?),
             "deny" => permission.deny = list(node, with_queue)?,
             _ if node.is_variable => {}
-            _ => report.error(complaint(
+            _ => report.error(error_at(
                 node,
                 format_args!(
                     "Unknown field name {written:?} parsing subject permissions, only 'allow' or 'deny' are permitted"
@@ -69,37 +69,37 @@ fn allowed(subjects: Vec<String>) -> Option<Vec<String>> {
     (!subjects.is_empty()).then_some(subjects)
 }
 
-pub(super) fn list(node: &Node, with_queue: bool) -> Read<Vec<String>> {
+pub(super) fn list(node: &Node, with_queue: bool) -> ReadResult<Vec<String>> {
     let subjects = match &node.value {
         Value::String(subject) => vec![subject.clone()],
         Value::Array(nodes) => nodes
             .iter()
             .map(|node| match &node.value {
                 Value::String(subject) => Ok(subject.clone()),
-                _ => Err(complaint(
+                _ => Err(error_at(
                     node,
                     "Subject in permissions array cannot be cast to string",
                 )),
             })
-            .collect::<Read<_>>()?,
+            .collect::<ReadResult<_>>()?,
         other => {
             let found = go_type(other);
             let reason =
                 format!("Expected subject permissions to be a subject, or array of subjects, got {found}");
-            return Err(complaint(node, reason));
+            return Err(error_at(node, reason));
         }
     };
-    subject::check(&subjects, with_queue).map_err(|reason| complaint(node, reason))?;
+    subject::check(&subjects, with_queue).map_err(|reason| error_at(node, reason))?;
     Ok(subjects)
 }
 
-fn responses(node: &Node, report: &mut Report) -> Read<Option<ResponsePermission>> {
+fn responses(node: &Node, report: &mut Report) -> ReadResult<Option<ResponsePermission>> {
     match node.value {
         Value::Bool(false) => return Ok(None),
         Value::Bool(true) => return Ok(Some(ResponsePermission::default())),
         Value::Map(_) => {}
         _ => {
-            return Err(complaint(
+            return Err(error_at(
                 node,
                 "error parsing response permissions, expected a boolean or a map",
             ));
@@ -108,7 +108,7 @@ fn responses(node: &Node, report: &mut Report) -> Read<Option<ResponsePermission
     let mut permission = ResponsePermission::default();
     report.each_key(map(node)?, |report, key, written, node| {
         match key {
-            "max" | "max_msgs" | "max_messages" | "max_responses" => match whole(node)? {
+            "max" | "max_msgs" | "max_messages" | "max_responses" => match integer(node)? {
                 0 => {}
                 max => permission.max_messages = max.max(-1),
             },
@@ -124,16 +124,16 @@ fn responses(node: &Node, report: &mut Report) -> Read<Option<ResponsePermission
     Ok(Some(permission))
 }
 
-fn expiry_ns(node: &Node) -> Read<i64> {
+fn expiry_ns(node: &Node) -> ReadResult<i64> {
     match &node.value {
         Value::String(text) => duration::parse(text)
-            .map_err(|error| complaint(node, format_args!("error parsing expires: {error}"))),
-        _ => Err(complaint(node, "error parsing expires, not a duration string")),
+            .map_err(|error| error_at(node, format_args!("error parsing expires: {error}"))),
+        _ => Err(error_at(node, "error parsing expires, not a duration string")),
     }
 }
 
 /// Formats a value for an error message.
-pub(super) fn shown(value: &Value) -> String {
+pub(super) fn display_value(value: &Value) -> String {
     match value {
         Value::String(text) | Value::Datetime(text) => text.clone(),
         Value::Bool(on) => on.to_string(),

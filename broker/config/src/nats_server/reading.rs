@@ -9,18 +9,18 @@ use nats_conf::{Map, Node, Value};
 
 /// A one-line error message that starts with its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Complaint(pub String);
+pub(super) struct ConfigError(pub String);
 
-pub(super) type Read<T> = Result<T, Complaint>;
+pub(super) type ReadResult<T> = Result<T, ConfigError>;
 
 /// Builds an error located at `node`.
-pub(super) fn complaint(node: &Node, reason: impl Display) -> Complaint {
-    Complaint(format!("{}: {reason}", node.at))
+pub(super) fn error_at(node: &Node, reason: impl Display) -> ConfigError {
+    ConfigError(format!("{}: {reason}", node.at))
 }
 
 /// Builds the error for a token or password that is present but empty.
-pub(super) fn empty_secret(what: &str, node: &Node) -> Complaint {
-    complaint(
+pub(super) fn empty_secret(what: &str, node: &Node) -> ConfigError {
+    error_at(
         node,
         format_args!("the {what} is empty: set a value or omit the key"),
     )
@@ -33,28 +33,28 @@ pub(super) struct Report {
     /// Warnings that nats-server also gives. These fail `-t`.
     pub warnings: Vec<String>,
     /// Warnings specific to Mainstem, such as for unsupported settings. These do not fail `-t`.
-    pub unbuilt: Vec<String>,
+    pub notices: Vec<String>,
 }
 
 impl Report {
-    pub fn error(&mut self, Complaint(line): Complaint) {
+    pub fn error(&mut self, ConfigError(line): ConfigError) {
         self.errors.push(line);
     }
 
     pub fn unknown_field(&mut self, key: &str, node: &Node) {
         if !node.is_variable {
-            self.error(complaint(node, format_args!("unknown field {key:?}")));
+            self.error(error_at(node, format_args!("unknown field {key:?}")));
         }
     }
 
-    pub fn misuse(&mut self, key: &str, node: &Node, reason: &str) {
+    pub fn warn_misuse(&mut self, key: &str, node: &Node, reason: &str) {
         self.warnings
             .push(format!("{}: invalid use of field {key:?}: {reason}", node.at));
     }
 
     /// Warns that a directive is unsupported and ignored.
-    pub fn not_built(&mut self, node: &Node, what: &str) {
-        self.unbuilt.push(format!(
+    pub fn warn_unsupported(&mut self, node: &Node, what: &str) {
+        self.notices.push(format!(
             "{}: {what} is not supported: the setting has no effect",
             node.at
         ));
@@ -62,7 +62,7 @@ impl Report {
 
     /// Reports an error for an unsupported directive that would be unsafe to ignore.
     pub fn refuse(&mut self, node: &Node, what: &str) {
-        self.error(complaint(
+        self.error(error_at(
             node,
             format_args!("{what} is not supported, and running without it would be unsafe"),
         ));
@@ -70,10 +70,14 @@ impl Report {
 
     /// Calls `read` for each entry, with the key in lower case and as written. An error is recorded and does not stop the
     /// iteration.
-    pub fn each_key(&mut self, map: &Map, mut read: impl FnMut(&mut Self, &str, &str, &Node) -> Read<()>) {
+    pub fn each_key(
+        &mut self,
+        map: &Map,
+        mut read: impl FnMut(&mut Self, &str, &str, &Node) -> ReadResult<()>,
+    ) {
         for (key, node) in map.iter() {
-            if let Err(complaint) = read(self, &key.to_lowercase(), key, node) {
-                self.error(complaint);
+            if let Err(error) = read(self, &key.to_lowercase(), key, node) {
+                self.error(error);
             }
         }
     }
@@ -92,15 +96,15 @@ pub(super) fn go_type(value: &Value) -> &'static str {
     }
 }
 
-fn wrong_type(node: &Node, wanted: &str) -> Complaint {
+fn wrong_type(node: &Node, wanted: &str) -> ConfigError {
     let found = go_type(&node.value);
-    complaint(
+    error_at(
         node,
         format_args!("interface conversion: interface {{}} is {found}, not {wanted}"),
     )
 }
 
-pub(super) fn text(node: &Node) -> Read<&str> {
+pub(super) fn text(node: &Node) -> ReadResult<&str> {
     match &node.value {
         Value::String(text) => Ok(text),
         _ => Err(wrong_type(node, "string")),
@@ -108,27 +112,27 @@ pub(super) fn text(node: &Node) -> Read<&str> {
 }
 
 /// A password or token, in plaintext or in a supported hash format.
-pub(super) fn secret(node: &Node) -> Read<&str> {
+pub(super) fn secret(node: &Node) -> ReadResult<&str> {
     let stored = text(node)?;
-    crate::secret::check_hash(stored).map_err(|reason| complaint(node, reason))?;
+    crate::secret::check_hash(stored).map_err(|reason| error_at(node, reason))?;
     Ok(stored)
 }
 
-pub(super) fn switch(node: &Node) -> Read<bool> {
+pub(super) fn boolean(node: &Node) -> ReadResult<bool> {
     match node.value {
         Value::Bool(on) => Ok(on),
         _ => Err(wrong_type(node, "bool")),
     }
 }
 
-pub(super) fn whole(node: &Node) -> Read<i64> {
+pub(super) fn integer(node: &Node) -> ReadResult<i64> {
     match node.value {
         Value::Integer(number) => Ok(number),
         _ => Err(wrong_type(node, "int64")),
     }
 }
 
-pub(super) fn map(node: &Node) -> Read<&Map> {
+pub(super) fn map(node: &Node) -> ReadResult<&Map> {
     match &node.value {
         Value::Map(map) => Ok(map),
         _ => Err(wrong_type(node, "map[string]interface {}")),
@@ -136,61 +140,61 @@ pub(super) fn map(node: &Node) -> Read<&Map> {
 }
 
 /// Returns the node as a map, or else the error `expected`, with `%T` replaced by the actual type.
-pub(super) fn map_or<'n>(node: &'n Node, expected: &str) -> Read<&'n Map> {
+pub(super) fn map_or<'n>(node: &'n Node, expected: &str) -> ReadResult<&'n Map> {
     match &node.value {
         Value::Map(map) => Ok(map),
-        other => Err(complaint(node, expected.replace("%T", go_type(other)))),
+        other => Err(error_at(node, expected.replace("%T", go_type(other)))),
     }
 }
 
 /// Like [`map_or`], for an array.
-pub(super) fn array_or<'n>(node: &'n Node, expected: &str) -> Read<&'n [Node]> {
+pub(super) fn array_or<'n>(node: &'n Node, expected: &str) -> ReadResult<&'n [Node]> {
     match &node.value {
         Value::Array(nodes) => Ok(nodes),
-        other => Err(complaint(node, expected.replace("%T", go_type(other)))),
+        other => Err(error_at(node, expected.replace("%T", go_type(other)))),
     }
 }
 
 /// Reads a duration in nanoseconds. A bare number means seconds, and produces a warning.
-pub(super) fn duration_ns(field: &str, node: &Node, report: &mut Report) -> Read<i64> {
+pub(super) fn duration_ns(field: &str, node: &Node, report: &mut Report) -> ReadResult<i64> {
     match &node.value {
         Value::String(text) => duration::parse(text)
-            .map_err(|error| complaint(node, format_args!("error parsing {field}: {error}"))),
+            .map_err(|error| error_at(node, format_args!("error parsing {field}: {error}"))),
         _ => {
-            report.misuse(field, node, &format!("{field} should be converted to a duration"));
-            let seconds = whole(node)?;
+            report.warn_misuse(field, node, &format!("{field} should be converted to a duration"));
+            let seconds = integer(node)?;
             Ok(seconds.saturating_mul(SECOND))
         }
     }
 }
 
 /// Reads a timeout in seconds from a number or a duration. `block` names the enclosing block in errors.
-pub(super) fn seconds(place: &str, node: &Node) -> Read<f64> {
+pub(super) fn seconds(block: &str, node: &Node) -> ReadResult<f64> {
     match &node.value {
         Value::Integer(seconds) => Ok(*seconds as f64),
         Value::Float(seconds) => Ok(*seconds),
         Value::String(text) => match duration::parse(text) {
             Ok(ns) => Ok(ns as f64 / SECOND as f64),
-            Err(error) => Err(complaint(
+            Err(error) => Err(error_at(
                 node,
-                format_args!("error parsing {place} config, 'timeout' {error}"),
+                format_args!("error parsing {block} config, 'timeout' {error}"),
             )),
         },
-        _ => Err(complaint(
+        _ => Err(error_at(
             node,
-            format_args!("error parsing {place} config, 'timeout' wrong type"),
+            format_args!("error parsing {block} config, 'timeout' wrong type"),
         )),
     }
 }
 
 /// Reads a string or an array of strings.
-pub(super) fn texts(field: &str, node: &Node, report: &mut Report) -> Read<Vec<String>> {
+pub(super) fn texts(field: &str, node: &Node, report: &mut Report) -> ReadResult<Vec<String>> {
     let nodes = match &node.value {
         Value::String(text) => return Ok(vec![text.clone()]),
         Value::Array(nodes) => nodes,
         other => {
             let found = go_type(other);
-            return Err(complaint(
+            return Err(error_at(
                 node,
                 format_args!("error parsing {field}: unsupported type {found}"),
             ));
@@ -202,7 +206,7 @@ pub(super) fn texts(field: &str, node: &Node, report: &mut Report) -> Read<Vec<S
             Value::String(text) => texts.push(text.clone()),
             other => {
                 let found = go_type(other);
-                report.error(complaint(
+                report.error(error_at(
                     node,
                     format_args!("error parsing {field}: unsupported type in array {found}"),
                 ));
@@ -219,7 +223,7 @@ pub(super) struct HostPort {
     pub port: i64,
 }
 
-pub(super) fn host_port(node: &Node) -> Read<HostPort> {
+pub(super) fn host_port(node: &Node) -> ReadResult<HostPort> {
     match &node.value {
         Value::Integer(port) => Ok(HostPort {
             host: String::new(),
@@ -227,7 +231,7 @@ pub(super) fn host_port(node: &Node) -> Read<HostPort> {
         }),
         Value::String(text) => {
             let Some((host, port)) = split_host_port(text) else {
-                return Err(complaint(
+                return Err(error_at(
                     node,
                     format_args!("could not parse address string {text:?}"),
                 ));
@@ -237,10 +241,10 @@ pub(super) fn host_port(node: &Node) -> Read<HostPort> {
                     host: host.to_owned(),
                     port,
                 }),
-                Err(_) => Err(complaint(node, format_args!("could not parse port {port:?}"))),
+                Err(_) => Err(error_at(node, format_args!("could not parse port {port:?}"))),
             }
         }
-        other => Err(complaint(
+        other => Err(error_at(
             node,
             format_args!("expected port or host:port, got {}", go_type(other)),
         )),

@@ -108,7 +108,7 @@ fn path(text: &str) -> Option<PathBuf> {
     (!text.is_empty()).then(|| PathBuf::from(text))
 }
 
-fn set(text: &str) -> Option<String> {
+fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
@@ -174,9 +174,9 @@ fn nats(
     warnings: &mut Vec<String>,
 ) -> Result<NatsConfig, String> {
     let default = NatsConfig::default();
-    let or = |ns: i64, default_ms: u64| if ns <= 0 { default_ms } else { duration::to_ms(ns) };
-    let lame_duck_duration_ms = or(draft.lame_duck_duration_ns, default.lame_duck_duration_ms);
-    let lame_duck_grace_ms = or(draft.lame_duck_grace_ns, default.lame_duck_grace_ms);
+    let ms_or_default = |ns: i64, default_ms: u64| if ns <= 0 { default_ms } else { duration::to_ms(ns) };
+    let lame_duck_duration_ms = ms_or_default(draft.lame_duck_duration_ns, default.lame_duck_duration_ms);
+    let lame_duck_grace_ms = ms_or_default(draft.lame_duck_grace_ns, default.lame_duck_grace_ms);
     if lame_duck_grace_ms >= lame_duck_duration_ms {
         let show = |ms: u64| duration::show(i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(1_000_000));
         return Err(format!(
@@ -209,14 +209,14 @@ fn nats(
     let tls_timeout_ms = tls.as_ref().map_or(tls::DEFAULT_TIMEOUT_MS, |tls| tls.timeout_ms);
     Ok(NatsConfig {
         listen: ListenAddr {
-            host: set(&draft.host).unwrap_or_else(|| DEFAULT_HOST.into()),
+            host: non_empty(&draft.host).unwrap_or_else(|| DEFAULT_HOST.into()),
             port: if draft.port == 0 {
                 DEFAULT_PORT
             } else {
                 port(draft.port)?
             },
         },
-        client_advertise: set(&draft.client_advertise),
+        client_advertise: non_empty(&draft.client_advertise),
         server_name: draft.server_name.clone(),
         allow_non_tls: draft.allow_non_tls,
         max_payload_bytes,
@@ -225,15 +225,15 @@ fn nats(
             bytes => bytes,
         },
         max_connections: draft.max_connections.map_or(default.max_connections, limit),
-        admits_nobody: draft.max_connections == Some(0),
+        rejects_all_connections: draft.max_connections == Some(0),
         max_subscriptions: limit(draft.max_subscriptions),
         max_subject_tokens: limit(draft.max_subscription_tokens),
-        ping_interval_ms: or(draft.ping_interval_ns, default.ping_interval_ms),
+        ping_interval_ms: ms_or_default(draft.ping_interval_ns, default.ping_interval_ms),
         max_pings_out: match u32::try_from(draft.ping_max) {
             Ok(0) | Err(_) => default.max_pings_out,
             Ok(pings) => pings,
         },
-        write_deadline_ms: or(draft.write_deadline_ns, default.write_deadline_ms),
+        write_deadline_ms: ms_or_default(draft.write_deadline_ns, default.write_deadline_ms),
         auth_timeout_ms: match duration::seconds_to_ms(draft.auth_timeout_seconds) {
             0 if tls.is_some() => tls_timeout_ms + TLS_AUTH_EXTRA_MS,
             0 => DEFAULT_AUTH_TIMEOUT_MS,
@@ -319,7 +319,7 @@ fn auth(
     if !draft.no_auth_user.is_empty() {
         check_no_auth_user(&draft.no_auth_user, &users)?;
     }
-    let mut no_auth_user = set(&draft.no_auth_user);
+    let mut no_auth_user = non_empty(&draft.no_auth_user);
     let mut token = None;
     if users.is_empty() {
         if !draft.user.is_empty() {
@@ -327,10 +327,11 @@ fn auth(
         } else if !draft.password.is_empty() && draft.token.is_empty() {
             return Err("a password without a user would disable authentication".into());
         }
-        token = set(&draft.token);
+        token = non_empty(&draft.token);
     }
     let has_system = accounts.iter().any(|account| account.name == SYSTEM_ACCOUNT);
-    let system_account = set(&draft.system_account).or_else(|| has_system.then(|| SYSTEM_ACCOUNT.to_owned()));
+    let system_account =
+        non_empty(&draft.system_account).or_else(|| has_system.then(|| SYSTEM_ACCOUNT.to_owned()));
     if let Some(name) = &system_account {
         let is_known = name == SYSTEM_ACCOUNT || accounts.iter().any(|account| account.name == *name);
         if !is_known {
@@ -360,7 +361,7 @@ fn auth(
             .collect(),
         users,
         token,
-        asks_everyone: no_auth_user.is_some() && draft.no_auth_user.is_empty(),
+        always_requests_auth: no_auth_user.is_some() && draft.no_auth_user.is_empty(),
         no_auth_user,
         system_account,
         ..AuthConfig::default()
@@ -433,7 +434,7 @@ fn streams(draft: &Draft, auth: &AuthConfig) -> Result<StreamsOptions, String> {
         enabled: jetstream.enabled,
         max_store_bytes: limit(jetstream.max_store),
         max_memory_bytes: limit(jetstream.max_memory),
-        domain: set(&jetstream.domain),
+        domain: non_empty(&jetstream.domain),
         strict: jetstream.strict,
         limits: jetstream.limits,
         accounts: jetstream.accounts.clone(),

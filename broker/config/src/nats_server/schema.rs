@@ -5,8 +5,8 @@ use mainstem_text::duration;
 use nats_conf::{Map, Node, Value};
 
 use super::reading::{
-    Read, Report, array_or, complaint, duration_ns, go_type, host_port, map_or, seconds, switch, text, texts,
-    whole,
+    ReadResult, Report, array_or, boolean, duration_ns, error_at, go_type, host_port, integer, map_or,
+    seconds, text, texts,
 };
 use super::{authorization, permissions, tls};
 
@@ -22,8 +22,8 @@ pub(super) enum Kind {
     Text,
     /// A name without spaces. Holds the error message.
     Name(&'static str),
-    Switch,
-    Whole,
+    Bool,
+    Integer,
     /// An integer within the inclusive bounds. Also holds the error message.
     Range(i64, i64, &'static str),
     /// One of these words, ignoring case. Also holds the error message.
@@ -45,7 +45,7 @@ pub(super) enum Kind {
     UrlOrUrls,
     Compression,
     WritePolicy,
-    SwitchOrMap,
+    BoolOrMap,
     Tls,
     /// An authorization block with a single user. Holds the enclosing block's name, for errors.
     OneUser(&'static str),
@@ -72,16 +72,16 @@ pub(super) fn check(keys: &'static [Key], map: &Map, report: &mut Report) {
 }
 
 impl Kind {
-    fn check(&self, key: &str, node: &Node, report: &mut Report) -> Read<()> {
+    fn check(&self, key: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
         match self {
             Self::Text => text(node).map(drop),
-            Self::Name(reason) if text(node)?.contains(' ') => Err(complaint(node, reason)),
+            Self::Name(reason) if text(node)?.contains(' ') => Err(error_at(node, reason)),
             Self::Name(_) => Ok(()),
-            Self::Switch => switch(node).map(drop),
-            Self::Whole => whole(node).map(drop),
-            Self::Range(min, max, _) if (*min..=*max).contains(&whole(node)?) => Ok(()),
+            Self::Bool => boolean(node).map(drop),
+            Self::Integer => integer(node).map(drop),
+            Self::Range(min, max, _) if (*min..=*max).contains(&integer(node)?) => Ok(()),
             Self::Word(words, _) if words.contains(&text(node)?.to_lowercase().as_str()) => Ok(()),
-            Self::Range(_, _, reason) | Self::Word(_, reason) => Err(complaint(node, reason)),
+            Self::Range(_, _, reason) | Self::Word(_, reason) => Err(error_at(node, reason)),
             Self::Size => size(key, node).map(drop),
             Self::Duration => duration_ns(key, node, report).map(drop),
             Self::GoDuration => go_duration(node),
@@ -89,7 +89,7 @@ impl Kind {
                 Ok(())
             }
             Self::SyncInterval => duration_ns(key, node, report).map(drop),
-            Self::Timeout(place) => seconds(place, node).map(drop),
+            Self::Timeout(block) => seconds(block, node).map(drop),
             Self::HostPort => host_port(node).map(drop),
             Self::Texts => texts(key, node, report).map(drop),
             Self::Urls => urls(node),
@@ -97,10 +97,10 @@ impl Kind {
             Self::UrlOrUrls => urls(node),
             Self::Compression => compression(key, node),
             Self::WritePolicy => write_policy(node).map(drop),
-            Self::SwitchOrMap if matches!(node.value, Value::Map(_)) => Ok(()),
-            Self::SwitchOrMap => switch(node).map(drop),
+            Self::BoolOrMap if matches!(node.value, Value::Map(_)) => Ok(()),
+            Self::BoolOrMap => boolean(node).map(drop),
             Self::Tls => tls::block(node, report).map(drop),
-            Self::OneUser(place) => one_user(place, node, report),
+            Self::OneUser(block) => one_user(block, node, report),
             Self::Permissions => permissions::permissions(node, report).map(drop),
             Self::Subjects => permissions::list(node, false).map(drop),
             Self::Map(keys, expected) => {
@@ -112,13 +112,13 @@ impl Kind {
     }
 }
 
-fn maps(keys: &'static [Key], nodes: &[Node], report: &mut Report) -> Read<()> {
+fn maps(keys: &'static [Key], nodes: &[Node], report: &mut Report) -> ReadResult<()> {
     for node in nodes {
         match &node.value {
             Value::Map(map) => check(keys, map, report),
             other => {
-                let found = permissions::shown(other);
-                report.error(complaint(
+                let found = permissions::display_value(other);
+                report.error(error_at(
                     node,
                     format_args!("Expected entry to be a map/struct, got {found}"),
                 ));
@@ -129,10 +129,10 @@ fn maps(keys: &'static [Key], nodes: &[Node], report: &mut Report) -> Read<()> {
 }
 
 /// Reads a size in bytes.
-pub(super) fn size(key: &str, node: &Node) -> Read<i64> {
+pub(super) fn size(key: &str, node: &Node) -> ReadResult<i64> {
     let key = key.to_lowercase();
     let Value::String(size) = &node.value else {
-        return whole(node).map_err(|_| complaint(node, format_args!("{key} must be int64 or string")));
+        return integer(node).map_err(|_| error_at(node, format_args!("{key} must be int64 or string")));
     };
     let Some((unit, number)) = size
         .char_indices()
@@ -142,7 +142,7 @@ pub(super) fn size(key: &str, node: &Node) -> Read<i64> {
         return Ok(0);
     };
     let Ok(number) = number.parse::<i64>() else {
-        return Err(complaint(
+        return Err(error_at(
             node,
             format_args!("{key} strconv.ParseInt: parsing {number:?}: invalid syntax"),
         ));
@@ -153,7 +153,7 @@ pub(super) fn size(key: &str, node: &Node) -> Read<i64> {
         'G' => 30,
         'T' => 40,
         _ => {
-            return Err(complaint(
+            return Err(error_at(
                 node,
                 format_args!("{key} sizes defined as strings must end in K, M, G, T"),
             ));
@@ -162,13 +162,13 @@ pub(super) fn size(key: &str, node: &Node) -> Read<i64> {
     Ok(number.saturating_mul(1 << shift))
 }
 
-fn go_duration(node: &Node) -> Read<()> {
+fn go_duration(node: &Node) -> ReadResult<()> {
     duration::parse(text(node)?)
         .map(drop)
-        .map_err(|error| complaint(node, error))
+        .map_err(|error| error_at(node, error))
 }
 
-fn urls(node: &Node) -> Read<()> {
+fn urls(node: &Node) -> ReadResult<()> {
     let nodes = array_or(
         node,
         "interface conversion: interface {} is %T, not []interface {}",
@@ -176,7 +176,7 @@ fn urls(node: &Node) -> Read<()> {
     nodes.iter().try_for_each(|node| text(node).map(drop))
 }
 
-fn compression(key: &str, node: &Node) -> Read<()> {
+fn compression(key: &str, node: &Node) -> ReadResult<()> {
     match &node.value {
         Value::String(_) | Value::Bool(_) => Ok(()),
         Value::Map(map) => map
@@ -191,11 +191,11 @@ fn compression(key: &str, node: &Node) -> Read<()> {
                     nodes.iter().try_for_each(go_duration)
                 }
                 _ if node.is_variable => Ok(()),
-                _ => Err(complaint(node, format_args!("unknown field {key:?}"))),
+                _ => Err(error_at(node, format_args!("unknown field {key:?}"))),
             }),
         other => {
             let found = go_type(other);
-            Err(complaint(
+            Err(error_at(
                 node,
                 format_args!("field {key:?} should be a boolean or a structure, got {found}"),
             ))
@@ -204,28 +204,28 @@ fn compression(key: &str, node: &Node) -> Read<()> {
 }
 
 /// Reads `write_timeout`, the policy for a connection that misses its write deadline.
-pub(super) fn write_policy(node: &Node) -> Read<&str> {
+pub(super) fn write_policy(node: &Node) -> ReadResult<&str> {
     match text(node)? {
         policy @ ("default" | "close" | "retry") => Ok(policy),
-        _ => Err(complaint(
+        _ => Err(error_at(
             node,
             "write_timeout must be 'default', 'close' or 'retry'",
         )),
     }
 }
 
-fn one_user(place: &str, node: &Node, report: &mut Report) -> Read<()> {
+fn one_user(block: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
     let auth = authorization::block(node, report)?;
     if auth.users.is_some() {
-        return Err(complaint(
+        return Err(error_at(
             node,
-            format_args!("{place} authorization does not allow multiple users"),
+            format_args!("{block} authorization does not allow multiple users"),
         ));
     }
     if !auth.token.is_empty() {
-        return Err(complaint(
+        return Err(error_at(
             node,
-            format_args!("{place} authorization does not support tokens"),
+            format_args!("{block} authorization does not support tokens"),
         ));
     }
     Ok(())

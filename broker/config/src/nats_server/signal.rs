@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn one_process_is_named_or_found() {
+    fn targets_resolve_to_pids() {
         let none = || Ok(Vec::new());
         let some = || Ok(pids(&[101, 102, 201]));
         assert_eq!(resolve("77", none), Ok(pids(&[77])));
@@ -132,10 +132,10 @@ mod tests {
             resolve("", some),
             Err("multiple nats-server processes running:\n101\n102\n201".into())
         );
-        for wrong in ["abc", "-1", "0", "-5*"] {
+        for invalid in ["abc", "-1", "0", "-5*"] {
             assert_eq!(
-                resolve(wrong, some),
-                Err(format!("invalid pid: {}", wrong.trim_end_matches('*')))
+                resolve(invalid, some),
+                Err(format!("invalid pid: {}", invalid.trim_end_matches('*')))
             );
         }
     }
@@ -152,9 +152,9 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_hold_the_id() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("server.pid");
+    fn the_target_may_be_a_pid_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("server.pid");
         std::fs::write(&file, "2147483647").unwrap();
         let request = format!("reload={}", file.display());
         assert_eq!(

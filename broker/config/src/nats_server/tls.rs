@@ -8,7 +8,7 @@ use mainstem_text::duration;
 use nats_conf::{Node, Value};
 
 use super::files;
-use super::reading::{Read, Report, array_or, complaint, go_type, map, seconds};
+use super::reading::{ReadResult, Report, array_or, error_at, go_type, map, seconds};
 
 /// Cipher suites that nats-server accepts. The listener always offers those with forward secrecy and authenticated encryption,
 /// regardless of the file.
@@ -59,16 +59,16 @@ pub(super) struct Tls {
     /// Handshake timeout; 0: the default.
     pub timeout_seconds: f64,
     /// The block's location in the file, for errors.
-    pub place: String,
+    pub location: String,
     insecure_suites: Vec<&'static str>,
     insecure_suites_allowed: bool,
 }
 
 /// Reads a block and checks its files. The certificate may be missing here, since flags can supply it: see
 /// [`Tls::for_listener`].
-pub(super) fn block(node: &Node, report: &mut Report) -> Read<Tls> {
+pub(super) fn block(node: &Node, report: &mut Report) -> ReadResult<Tls> {
     let mut tls = Tls {
-        place: node.at.to_string(),
+        location: node.at.to_string(),
         ..Tls::default()
     };
     let keys = map(node)?;
@@ -78,10 +78,10 @@ pub(super) fn block(node: &Node, report: &mut Report) -> Read<Tls> {
     if !tls.insecure_suites_allowed && !tls.insecure_suites.is_empty() {
         let suites = tls.insecure_suites.join(", ");
         let reason = "insecure cipher suites configured without 'allow_insecure_cipher_suites' option set";
-        return Err(complaint(node, format_args!("{reason}: {suites}")));
+        return Err(error_at(node, format_args!("{reason}: {suites}")));
     }
     tls.config.timeout_ms = duration::seconds_to_ms(tls.timeout_seconds);
-    check_files(&tls.config).map_err(|reason| complaint(node, reason))?;
+    check_files(&tls.config).map_err(|reason| error_at(node, reason))?;
     Ok(tls)
 }
 
@@ -129,7 +129,7 @@ impl Tls {
         if self.config.cert_file.as_os_str().is_empty() {
             return Err(format!(
                 "{}: a listener needs 'cert_file' and 'key_file'",
-                self.place
+                self.location
             ));
         }
         if self.config.timeout_ms == 0 {
@@ -138,7 +138,7 @@ impl Tls {
         Ok(self.config)
     }
 
-    fn key(&mut self, key: &str, written: &str, node: &Node, report: &mut Report) -> Read<()> {
+    fn key(&mut self, key: &str, written: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
         match key {
             "cert_file" => self.config.cert_file = file(key, node)?,
             "key_file" => self.config.key_file = file(key, node)?,
@@ -156,9 +156,9 @@ impl Tls {
             "curve_preferences" => curve_preferences(node, report)?,
             "timeout" => self.timeout_seconds = seconds("tls", node)?,
             "connection_rate_limit" => match node.value {
-                Value::Integer(_) => report.not_built(node, "TLS connection rate limiting"),
+                Value::Integer(_) => report.warn_unsupported(node, "TLS connection rate limiting"),
                 _ => {
-                    return Err(complaint(
+                    return Err(error_at(
                         node,
                         "error parsing tls config, 'connection_rate_limit' wrong type",
                     ));
@@ -172,12 +172,12 @@ impl Tls {
             "ocsp_peer" => report.refuse(node, "checking client certificates by OCSP"),
             "certs" | "certificates" => self.certificates(node)?,
             "min_version" => self.config.min_version = Some(min_version(node)?),
-            "cert_store" => return Err(complaint(node, "cert store type not implemented")),
+            "cert_store" => return Err(error_at(node, "cert store type not implemented")),
             "cert_match_by" | "cert_match" | "ca_certs_match" | "cert_match_skip_invalid" => {
-                report.not_built(node, "a certificate store");
+                report.warn_unsupported(node, "a certificate store");
             }
             _ => {
-                return Err(complaint(
+                return Err(error_at(
                     node,
                     format_args!("error parsing tls config, unknown field {written:?}"),
                 ));
@@ -186,30 +186,30 @@ impl Tls {
         Ok(())
     }
 
-    fn cipher_suites(&mut self, node: &Node, report: &mut Report) -> Read<()> {
+    fn cipher_suites(&mut self, node: &Node, report: &mut Report) -> ReadResult<()> {
         for suite in names(node, "cipher_suites")? {
             let (node, name) = suite?;
             if let Some(insecure) = INSECURE_CIPHER_SUITES.iter().find(|known| **known == name) {
                 self.insecure_suites.push(insecure);
             } else if !CIPHER_SUITES.contains(&name) {
-                return Err(complaint(node, format_args!("unrecognized cipher {name}")));
+                return Err(error_at(node, format_args!("unrecognized cipher {name}")));
             }
         }
-        report.not_built(node, "cipher suite selection (all offered suites are strong)");
+        report.warn_unsupported(node, "cipher suite selection (all offered suites are strong)");
         Ok(())
     }
 
     /// Reads a list of certificate and key pairs. Only one pair is supported.
-    fn certificates(&mut self, node: &Node) -> Read<()> {
+    fn certificates(&mut self, node: &Node) -> ReadResult<()> {
         let pairs = array_or(node, "error parsing certificates config: unsupported type %T")?;
         for (index, node) in pairs.iter().enumerate() {
             if index > 0 {
-                return Err(complaint(node, "more than one certificate is not supported"));
+                return Err(error_at(node, "more than one certificate is not supported"));
             }
             let Value::Map(pair) = &node.value else {
                 let found = go_type(&node.value);
                 let reason = format!("error parsing certificates config: unsupported type {found}");
-                return Err(complaint(node, reason));
+                return Err(error_at(node, reason));
             };
             for (key, node) in pair.iter() {
                 match key {
@@ -217,7 +217,7 @@ impl Tls {
                     "key_file" => self.config.key_file = file(key, node)?,
                     _ => {
                         let reason = format!("error parsing tls certs config, unknown field {key:?}");
-                        return Err(complaint(node, reason));
+                        return Err(error_at(node, reason));
                     }
                 }
             }
@@ -226,20 +226,20 @@ impl Tls {
     }
 }
 
-fn file(key: &str, node: &Node) -> Read<PathBuf> {
+fn file(key: &str, node: &Node) -> ReadResult<PathBuf> {
     match &node.value {
         Value::String(path) => Ok(path.into()),
-        _ => Err(complaint(
+        _ => Err(error_at(
             node,
             format_args!("error parsing tls config, expected '{key}' to be filename"),
         )),
     }
 }
 
-fn flag(key: &str, node: &Node) -> Read<bool> {
+fn flag(key: &str, node: &Node) -> ReadResult<bool> {
     match node.value {
         Value::Bool(on) => Ok(on),
-        _ => Err(complaint(
+        _ => Err(error_at(
             node,
             format_args!("error parsing tls config, expected '{key}' to be a boolean"),
         )),
@@ -247,13 +247,13 @@ fn flag(key: &str, node: &Node) -> Read<bool> {
 }
 
 /// Reads a non-empty array of strings.
-fn names<'n>(node: &'n Node, key: &str) -> Read<impl Iterator<Item = Read<(&'n Node, &'n str)>>> {
+fn names<'n>(node: &'n Node, key: &str) -> ReadResult<impl Iterator<Item = ReadResult<(&'n Node, &'n str)>>> {
     let nodes = array_or(
         node,
         "interface conversion: interface {} is %T, not []interface {}",
     )?;
     if nodes.is_empty() {
-        return Err(complaint(
+        return Err(error_at(
             node,
             format_args!("error parsing tls config, '{key}' cannot be empty"),
         ));
@@ -263,21 +263,21 @@ fn names<'n>(node: &'n Node, key: &str) -> Read<impl Iterator<Item = Read<(&'n N
         .map(|node| super::reading::text(node).map(|name| (node, name))))
 }
 
-fn curve_preferences(node: &Node, report: &mut Report) -> Read<()> {
+fn curve_preferences(node: &Node, report: &mut Report) -> ReadResult<()> {
     for curve in names(node, "curve_preferences")? {
         let (node, name) = curve?;
         if !CURVES.contains(&name) {
-            return Err(complaint(
+            return Err(error_at(
                 node,
                 format_args!("unrecognized curve preference {name}"),
             ));
         }
     }
-    report.not_built(node, "curve selection");
+    report.warn_unsupported(node, "curve selection");
     Ok(())
 }
 
-fn pinned_certs(node: &Node) -> Read<Vec<String>> {
+fn pinned_certs(node: &Node) -> ReadResult<Vec<String>> {
     let what = "hex-encoded sha256 of DER encoded SubjectPublicKeyInfo";
     let nodes = array_or(
         node,
@@ -289,12 +289,12 @@ fn pinned_certs(node: &Node) -> Read<Vec<String>> {
             return Ok(pin);
         }
         let reason = format!("error parsing tls config, 'pinned_certs' key {pin} does not look like {what}");
-        Err(complaint(node, reason))
+        Err(error_at(node, reason))
     };
     nodes.iter().map(pin).collect()
 }
 
-fn handshake_first(key: &str, node: &Node) -> Read<HandshakeFirst> {
+fn handshake_first(key: &str, node: &Node) -> ReadResult<HandshakeFirst> {
     match &node.value {
         Value::Bool(true) => Ok(HandshakeFirst::Always),
         Value::Bool(false) => Ok(HandshakeFirst::Never),
@@ -305,7 +305,7 @@ fn handshake_first(key: &str, node: &Node) -> Read<HandshakeFirst> {
             _ => match duration::parse(word) {
                 Ok(ns) if ns > 0 => Ok(HandshakeFirst::Auto(duration::to_ms(ns))),
                 Ok(_) => Ok(HandshakeFirst::Always),
-                Err(_) => Err(complaint(
+                Err(_) => Err(error_at(
                     node,
                     format_args!("field {key:?}'s value {word:?} is invalid"),
                 )),
@@ -313,7 +313,7 @@ fn handshake_first(key: &str, node: &Node) -> Read<HandshakeFirst> {
         },
         other => {
             let found = go_type(other);
-            Err(complaint(
+            Err(error_at(
                 node,
                 format_args!("field {key:?} should be a boolean or a string, got {found}"),
             ))
@@ -321,8 +321,8 @@ fn handshake_first(key: &str, node: &Node) -> Read<HandshakeFirst> {
     }
 }
 
-fn min_version(node: &Node) -> Read<String> {
-    let bad = |reason: String| complaint(node, format_args!("error parsing tls config: {reason}"));
+fn min_version(node: &Node) -> ReadResult<String> {
+    let bad = |reason: String| error_at(node, format_args!("error parsing tls config: {reason}"));
     match &node.value {
         Value::String(version) => match version.as_str() {
             "1.2" | "1.3" => Ok(version.clone()),
@@ -331,7 +331,7 @@ fn min_version(node: &Node) -> Read<String> {
         },
         other => Err(bad(format!(
             "'min_version' wrong type: {}",
-            super::permissions::shown(other)
+            super::permissions::display_value(other)
         ))),
     }
 }

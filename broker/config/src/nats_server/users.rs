@@ -6,8 +6,8 @@ use std::sync::Arc;
 use mainstem_core::config::{Credential, GLOBAL_ACCOUNT, Permissions, UserConfig};
 use nats_conf::{Map, Node, Value};
 
-use super::permissions::{permissions, shown};
-use super::reading::{Read, Report, complaint, empty_secret, secret, switch, text, texts};
+use super::permissions::{display_value, permissions};
+use super::reading::{ReadResult, Report, boolean, empty_secret, error_at, secret, text, texts};
 use crate::nkey;
 
 /// Connection types that a user can be restricted to.
@@ -22,10 +22,10 @@ const CONNECTION_TYPES: [&str; 7] = [
 ];
 
 /// Reads an array of users, stopping at the first with an invalid identity.
-pub(super) fn users(node: &Node, report: &mut Report) -> Read<Vec<UserConfig>> {
+pub(super) fn users(node: &Node, report: &mut Report) -> ReadResult<Vec<UserConfig>> {
     let Value::Array(nodes) = &node.value else {
-        let found = shown(&node.value);
-        return Err(complaint(
+        let found = display_value(&node.value);
+        return Err(error_at(
             node,
             format_args!("Expected users field to be an array, got {found}"),
         ));
@@ -35,8 +35,8 @@ pub(super) fn users(node: &Node, report: &mut Report) -> Read<Vec<UserConfig>> {
         match &node.value {
             Value::Map(map) => users.push(user(node, map, report)?),
             other => {
-                let found = shown(other);
-                report.error(complaint(
+                let found = display_value(other);
+                report.error(error_at(
                     node,
                     format_args!("Expected user entry to be a map/struct, got {found}"),
                 ));
@@ -56,7 +56,7 @@ struct Entry {
     connection_types: Option<Vec<String>>,
 }
 
-fn user(node: &Node, map: &Map, report: &mut Report) -> Read<UserConfig> {
+fn user(node: &Node, map: &Map, report: &mut Report) -> ReadResult<UserConfig> {
     let mut entry = Entry::default();
     report.each_key(map, |report, key, written, node| {
         match key {
@@ -69,14 +69,14 @@ fn user(node: &Node, map: &Map, report: &mut Report) -> Read<UserConfig> {
             "allowed_connection_types" | "connection_types" | "clients" => {
                 entry.connection_types = Some(connection_types(node, report)?);
             }
-            "proxy_required" if switch(node)? => report.refuse(node, "a connection through a trusted proxy"),
+            "proxy_required" if boolean(node)? => report.refuse(node, "a connection through a trusted proxy"),
             "proxy_required" => {}
             _ => report.unknown_field(written, node),
         }
         Ok(())
     });
-    let place = map.iter().last().map_or(node, |(_, node)| node);
-    let (name, credential) = entry.identity().map_err(|reason| complaint(place, reason))?;
+    let last_node = map.iter().last().map_or(node, |(_, node)| node);
+    let (name, credential) = entry.identity().map_err(|reason| error_at(last_node, reason))?;
     Ok(UserConfig {
         name,
         credential,
@@ -90,11 +90,11 @@ fn user(node: &Node, map: &Map, report: &mut Report) -> Read<UserConfig> {
 
 /// Reads a password. A literal empty one is accepted with a warning, because nats-server configurations define guest users that
 /// way.
-fn password(node: &Node, report: &mut Report) -> Read<String> {
+fn password(node: &Node, report: &mut Report) -> ReadResult<String> {
     match secret(node)? {
         "" if node.is_from_variable => Err(empty_secret("password", node)),
         "" => {
-            report.unbuilt.push(format!(
+            report.notices.push(format!(
                 "{}: the password is empty: anyone who knows the user name can connect",
                 node.at
             ));
@@ -122,7 +122,7 @@ impl Entry {
     }
 }
 
-fn connection_types(node: &Node, report: &mut Report) -> Read<Vec<String>> {
+fn connection_types(node: &Node, report: &mut Report) -> ReadResult<Vec<String>> {
     let mut types = texts("allowed connection types", node, report)?;
     types.iter_mut().for_each(|kind| *kind = kind.to_uppercase());
     let unknown: Vec<String> = types
@@ -133,7 +133,7 @@ fn connection_types(node: &Node, report: &mut Report) -> Read<Vec<String>> {
     if unknown.is_empty() {
         Ok(types)
     } else {
-        Err(complaint(
+        Err(error_at(
             node,
             format_args!("invalid connection types [{}]", unknown.join(" ")),
         ))
@@ -153,11 +153,11 @@ pub(super) fn apply_default_permissions(users: &mut [UserConfig], default: Optio
 /// Returns the error message for the first duplicate user, if any.
 pub(super) fn duplicate(known: &[UserConfig], new: &[UserConfig]) -> Option<String> {
     let mut names: HashSet<&str> = known.iter().map(|user| user.name.as_str()).collect();
-    let again = new.iter().find(|user| !names.insert(&user.name))?;
-    let kind = if again.credential == Credential::Nkey {
+    let repeated = new.iter().find(|user| !names.insert(&user.name))?;
+    let kind = if repeated.credential == Credential::Nkey {
         "nkey"
     } else {
         "user"
     };
-    Some(format!("Duplicate {kind} {:?} detected", again.name))
+    Some(format!("Duplicate {kind} {:?} detected", repeated.name))
 }

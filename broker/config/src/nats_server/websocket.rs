@@ -6,13 +6,13 @@ use nats_conf::{Map, Node, Value};
 
 use super::draft::{DEFAULT_HOST, port};
 use super::reading::{
-    Read, Report, complaint, duration_ns, go_type, host_port, map_or, split_host_port, switch, text, texts,
-    whole,
+    ReadResult, Report, boolean, duration_ns, error_at, go_type, host_port, integer, map_or, split_host_port,
+    text, texts,
 };
 use super::tls::{self, Tls};
 
 /// Reserved headers, which the upgrade response sets itself.
-const OWN_HEADERS: [&str; 5] = [
+const RESERVED_HEADERS: [&str; 5] = [
     "host",
     "content-length",
     "connection",
@@ -44,7 +44,7 @@ pub(super) struct Websocket {
     pub headers: Vec<String>,
 }
 
-pub(super) fn directive(websocket: &mut Websocket, node: &Node, report: &mut Report) -> Read<()> {
+pub(super) fn directive(websocket: &mut Websocket, node: &Node, report: &mut Report) -> ReadResult<()> {
     let map = map_or(node, "Expected websocket to be a map, got %T")?;
     report.each_key(map, |report, key, written, node| {
         websocket.key(key, written, node, report)
@@ -53,24 +53,24 @@ pub(super) fn directive(websocket: &mut Websocket, node: &Node, report: &mut Rep
 }
 
 impl Websocket {
-    fn key(&mut self, key: &str, written: &str, node: &Node, report: &mut Report) -> Read<()> {
+    fn key(&mut self, key: &str, written: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
         match key {
             "listen" => {
                 let address = host_port(node)?;
                 (self.host, self.port) = (address.host, address.port);
             }
-            "port" => self.port = whole(node)?,
+            "port" => self.port = integer(node)?,
             "host" | "net" => self.host = text(node)?.to_owned(),
             "advertise" => self.advertise = text(node)?.to_owned(),
-            "no_tls" => self.no_tls = switch(node)?,
+            "no_tls" => self.no_tls = boolean(node)?,
             "tls" => self.tls = Some(tls::block(node, report)?),
-            "same_origin" => self.same_origin = switch(node)?,
+            "same_origin" => self.same_origin = boolean(node)?,
             "allowed_origins" | "allowed_origin" | "allow_origins" | "allow_origin" | "origins"
             | "origin" => {
                 self.allowed_origins = texts("allowed origins", node, report)?;
             }
             "handshake_timeout" => self.handshake_timeout_ns = handshake_timeout(node)?,
-            "compress" | "compression" => self.compression = switch(node)?,
+            "compress" | "compression" => self.compression = boolean(node)?,
             "authorization" | "authentication" => report.refuse(node, "WebSocket-specific authentication"),
             "jwt_cookie" => self.jwt_cookie = text(node)?.to_owned(),
             "user_cookie" => self.username_cookie = text(node)?.to_owned(),
@@ -80,7 +80,7 @@ impl Websocket {
             "headers" => self.headers = headers(node, report)?,
             "ping_interval" => {
                 duration_ns("ping_interval", node, report)?;
-                report.not_built(node, "a WebSocket-specific ping interval");
+                report.warn_unsupported(node, "a WebSocket-specific ping interval");
             }
             _ => report.unknown_field(written, node),
         }
@@ -88,7 +88,7 @@ impl Websocket {
     }
 
     /// Checks constraints between keys. `check_user` verifies that a user is defined somewhere in the file.
-    pub fn check(&self, has_users: impl Fn(&str) -> Result<(), String>) -> Result<(), String> {
+    pub fn check(&self, check_user: impl Fn(&str) -> Result<(), String>) -> Result<(), String> {
         if self.port == 0 {
             return Ok(());
         }
@@ -99,7 +99,7 @@ impl Websocket {
             .iter()
             .try_for_each(|origin| check_origin(origin))?;
         if !self.no_auth_user.is_empty() {
-            has_users(&self.no_auth_user)?;
+            check_user(&self.no_auth_user)?;
         }
         if !self.jwt_cookie.is_empty() {
             let needed = "trusted operators or trusted keys configuration is required for JWT authentication via cookie";
@@ -113,10 +113,10 @@ impl Websocket {
         if self.port == 0 {
             return Ok(None);
         }
-        let set = |text: String| (!text.is_empty()).then_some(text);
+        let non_empty = |text: String| (!text.is_empty()).then_some(text);
         Ok(Some(WebsocketConfig {
             listen: ListenAddr {
-                host: set(self.host).unwrap_or_else(|| DEFAULT_HOST.to_owned()),
+                host: non_empty(self.host).unwrap_or_else(|| DEFAULT_HOST.to_owned()),
                 port: port(self.port)?,
             },
             tls: self.tls.map(Tls::for_listener).transpose()?,
@@ -127,22 +127,22 @@ impl Websocket {
                 0 => DEFAULT_HANDSHAKE_TIMEOUT_MS,
                 ms => ms,
             },
-            advertise: set(self.advertise),
-            no_auth_user: set(self.no_auth_user),
-            username_cookie: set(self.username_cookie),
-            password_cookie: set(self.password_cookie),
-            token_cookie: set(self.token_cookie),
+            advertise: non_empty(self.advertise),
+            no_auth_user: non_empty(self.no_auth_user),
+            username_cookie: non_empty(self.username_cookie),
+            password_cookie: non_empty(self.password_cookie),
+            token_cookie: non_empty(self.token_cookie),
         }))
     }
 }
 
-fn handshake_timeout(node: &Node) -> Read<i64> {
+fn handshake_timeout(node: &Node) -> ReadResult<i64> {
     match &node.value {
         Value::Integer(seconds) => Ok(seconds.saturating_mul(SECOND)),
-        Value::String(text) => duration::parse(text).map_err(|error| complaint(node, error)),
+        Value::String(text) => duration::parse(text).map_err(|error| error_at(node, error)),
         other => {
             let found = go_type(other);
-            Err(complaint(
+            Err(error_at(
                 node,
                 format_args!("error parsing handshake timeout: unsupported type {found}"),
             ))
@@ -151,7 +151,7 @@ fn handshake_timeout(node: &Node) -> Read<i64> {
 }
 
 /// Reads the custom headers' names, for validation. Sending the headers is not supported.
-fn headers(node: &Node, report: &mut Report) -> Read<Vec<String>> {
+fn headers(node: &Node, report: &mut Report) -> ReadResult<Vec<String>> {
     let map: &Map = map_or(node, "error parsing headers: unsupported type %T")?;
     let mut names = Vec::new();
     for (name, node) in map.iter() {
@@ -159,19 +159,19 @@ fn headers(node: &Node, report: &mut Report) -> Read<Vec<String>> {
             Value::String(_) => names.push(name.to_owned()),
             other => {
                 let found = go_type(other);
-                report.error(complaint(
+                report.error(error_at(
                     node,
                     format_args!("error parsing header key {name}: unsupported type {found}"),
                 ));
             }
         }
     }
-    report.not_built(node, "sending custom headers");
+    report.warn_unsupported(node, "sending custom headers");
     Ok(names)
 }
 
 fn check_origin(origin: &str) -> Result<(), String> {
-    let bad = |why: &str| format!("unable to parse allowed origin {origin:?}: {why}");
+    let bad = |reason: &str| format!("unable to parse allowed origin {origin:?}: {reason}");
     let Some((scheme, rest)) = origin.split_once("://") else {
         return Err(format!(
             "unable to parse allowed origin: parse {origin:?}: invalid URI for request"
@@ -194,7 +194,7 @@ fn check_origin(origin: &str) -> Result<(), String> {
 
 fn check_header(header: &str) -> Result<(), String> {
     let name = header.to_lowercase();
-    if OWN_HEADERS.contains(&name.as_str()) {
+    if RESERVED_HEADERS.contains(&name.as_str()) {
         return Err(format!("websocket: invalid header {header:?} not allowed"));
     }
     if name.starts_with("sec-websocket-") {

@@ -133,7 +133,7 @@ pub struct ClusterOptions {
     /// Credentials that other nodes must present; `None`: none.
     pub login: Option<Login>,
     /// Credentials that this node presents to its peers.
-    pub shown: Option<Login>,
+    pub own_login: Option<Login>,
 }
 
 /// PEM files for mutual TLS between nodes.
@@ -187,14 +187,14 @@ impl Default for ClusterOptions {
             max_lag_bytes: 8 << 30,
             tls: None,
             login: None,
-            shown: None,
+            own_login: None,
         }
     }
 }
 
 impl StreamsOptions {
     /// Returns a copy in which the settings that a reload can change are taken from `other`.
-    pub fn with_what_changes(&self, other: &Self) -> Self {
+    pub fn with_reloadable_from(&self, other: &Self) -> Self {
         Self {
             max_store_bytes: other.max_store_bytes,
             max_memory_bytes: other.max_memory_bytes,

@@ -13,7 +13,7 @@ use super::permissions::PERMISSIONS;
 use super::rules::{CONNECTION_TYPE, FILE, NKEY, WORD};
 use super::{MAX_COUNT, MIB};
 use crate::kind::{Kind, Value};
-use crate::schema::{Key, Records, Section, WrongKey};
+use crate::schema::{Key, KeyError, Records, Section};
 use crate::secret;
 
 pub static AUTH: &[Key<AuthConfig>] = &[
@@ -66,7 +66,7 @@ pub static AUTH: &[Key<AuthConfig>] = &[
         "File of additional users, one per line: NAME PASSWORD [account=NAME] [role=NAME]. Edit it with `mainstem user`; \
          SIGHUP reloads it.",
     )
-    .guards(),
+    .restricts_access(),
     Key::tree(
         "roles",
         &Records {
@@ -226,7 +226,7 @@ static USER: &[Key<Draft>] = &[
         "all",
         "Connection types that the user may use.",
     )
-    .guards(),
+    .restricts_access(),
     Key::tree(
         "permissions",
         &Section {
@@ -281,7 +281,7 @@ impl Slot for Role {
     }
 }
 
-fn push_virtual_host(user: &mut Draft, host: VirtualHost) -> Result<(), WrongKey> {
+fn push_virtual_host(user: &mut Draft, host: VirtualHost) -> Result<(), KeyError> {
     if host.account.is_empty() {
         return Err((
             "account",
@@ -292,7 +292,7 @@ fn push_virtual_host(user: &mut Draft, host: VirtualHost) -> Result<(), WrongKey
     Ok(())
 }
 
-fn push_account(auth: &mut AuthConfig, account: AccountConfig) -> Result<(), WrongKey> {
+fn push_account(auth: &mut AuthConfig, account: AccountConfig) -> Result<(), KeyError> {
     if account.name.is_empty() {
         return Err(("name", "missing; every account needs a name".to_owned()));
     }
@@ -309,27 +309,27 @@ fn push_account(auth: &mut AuthConfig, account: AccountConfig) -> Result<(), Wro
     Ok(())
 }
 
-fn push_role(auth: &mut AuthConfig, role: RoleConfig) -> Result<(), WrongKey> {
+fn push_role(auth: &mut AuthConfig, role: RoleConfig) -> Result<(), KeyError> {
     if role.name.is_empty() {
         return Err(("name", "missing; every role needs a name".to_owned()));
     }
     if auth.roles.iter().any(|other| other.name == role.name) {
-        let why = format!("{:?} is already defined; names must be unique", role.name);
-        return Err(("name", why));
+        let reason = format!("{:?} is already defined; names must be unique", role.name);
+        return Err(("name", reason));
     }
     auth.roles.push(role);
     Ok(())
 }
 
 impl Draft {
-    fn finish(mut self, auth: &mut AuthConfig) -> Result<(), WrongKey> {
+    fn finish(mut self, auth: &mut AuthConfig) -> Result<(), KeyError> {
         if let Some(file) = self.password_file.take() {
             if self.password.is_some() {
                 return Err(("password_file", "cannot be combined with password".to_owned()));
             }
-            let password = secret::of_file(Path::new(&file))
+            let password = secret::read_file(Path::new(&file))
                 .and_then(|password| secret::check_hash(&password).map(|()| password));
-            self.password = Some(password.map_err(|why| ("password_file", format!("{file}: {why}")))?);
+            self.password = Some(password.map_err(|reason| ("password_file", format!("{file}: {reason}")))?);
         }
         let (name, credential) = self.identity()?;
         if auth.users.iter().any(|other| other.name == name) {
@@ -348,12 +348,12 @@ impl Draft {
         Ok(())
     }
 
-    fn identity(&self) -> Result<(String, Credential), WrongKey> {
+    fn identity(&self) -> Result<(String, Credential), KeyError> {
         match (&self.name, &self.password, &self.nkey, self.certificate) {
             (None, None, Some(nkey), false) => Ok((nkey.clone(), Credential::Nkey)),
             (Some(_), None, Some(_), false) => Err(("name", "cannot be combined with nkey".to_owned())),
             (Some(name), Some(password), None, false) => match secret::check_hash(password) {
-                Err(why) => Err(("password", why)),
+                Err(reason) => Err(("password", reason)),
                 Ok(()) => Ok((name.clone(), Credential::Password(password.clone()))),
             },
             (Some(name), None, None, true) => Ok((name.clone(), Credential::Certificate)),

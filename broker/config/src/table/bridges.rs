@@ -7,7 +7,7 @@ use super::HOUR_MS;
 use super::fields::{Slot, at, empty_is_unset};
 use super::rules::{FILE, HOST, HOST_AND_PORT, WORD};
 use crate::kind::{Kind, Rule, Value};
-use crate::schema::{Field, Key, Records, Section, WrongKey};
+use crate::schema::{Field, Key, KeyError, Records, Section};
 
 const MAX_COUNT: u64 = u32::MAX as u64;
 
@@ -341,7 +341,7 @@ static TOPICS: &[Key<TopicConfig>] = &[
     ),
 ];
 
-fn push_topic(bridge: &mut BridgeConfig, topic: TopicConfig) -> Result<(), WrongKey> {
+fn push_topic(bridge: &mut BridgeConfig, topic: TopicConfig) -> Result<(), KeyError> {
     if topic.filter.is_empty() {
         return Err(("filter", "missing; allowed: a topic filter, # for all".to_owned()));
     }
@@ -350,7 +350,7 @@ fn push_topic(bridge: &mut BridgeConfig, topic: TopicConfig) -> Result<(), Wrong
 }
 
 /// Validates a bridge and appends it.
-pub fn push(bridges: &mut Vec<BridgeConfig>, bridge: BridgeConfig) -> Result<(), WrongKey> {
+pub fn push(bridges: &mut Vec<BridgeConfig>, bridge: BridgeConfig) -> Result<(), KeyError> {
     if bridge.name.is_empty() {
         return Err(("name", "missing; every bridge needs a name".to_owned()));
     }

@@ -1,7 +1,7 @@
 //! Keys of the `fixtures` section.
 
 use super::fields::{Slot, at};
-use super::rules::FOLDER;
+use super::rules::DIRECTORY;
 use crate::kind::{Kind, Rule};
 use crate::options::FixturesOptions;
 use crate::schema::{Field, Key};
@@ -9,7 +9,7 @@ use crate::schema::{Field, Key};
 pub static FIXTURES: &[Key<FixturesOptions>] = &[
     Key::optional(
         "dir",
-        Kind::Text(FOLDER),
+        Kind::Text(DIRECTORY),
         at!(FixturesOptions, dir),
         "none",
         "Directory of fixture files, which are reloaded when they change.",
@@ -31,7 +31,7 @@ pub static FIXTURES: &[Key<FixturesOptions>] = &[
 pub const fn dir<T>(field: Field<T>) -> Key<T> {
     Key::optional(
         "fixtures_dir",
-        Kind::Text(FOLDER),
+        Kind::Text(DIRECTORY),
         field,
         "none",
         "Another directory of fixture files, like fixtures.dir.",

@@ -23,7 +23,7 @@ use mainstem_monitoring::config::AdminConfig;
 use tracing_subscriber::EnvFilter;
 
 use self::fields::{Slot, at, empty_is_unset};
-use self::rules::{FILE, FOLDER, HOST, PATH_PREFIX, WORD};
+use self::rules::{DIRECTORY, FILE, HOST, PATH_PREFIX, WORD};
 use super::kind::{Kind, Rule, Value};
 use super::schema::{Field, Key, Records, Section};
 use crate::options::{LogFormat, LogLevel, LogOptions, Options};
@@ -49,7 +49,7 @@ pub static ROOT: &[Key<Options>] = &[
     .flag("server-name"),
     Key::value(
         "data_dir",
-        Kind::Text(FOLDER),
+        Kind::Text(DIRECTORY),
         at!(Options, data_dir),
         "Data directory; created if missing. A relative path is resolved against the working directory.",
     )
@@ -64,7 +64,7 @@ pub static ROOT: &[Key<Options>] = &[
     .flag("pid-file"),
     Key::optional(
         "ports_file_dir",
-        Kind::Text(FOLDER),
+        Kind::Text(DIRECTORY),
         at!(Options, ports_file_dir),
         "none",
         "Directory in which to write a JSON file with the client, WebSocket and monitoring addresses.",

@@ -256,7 +256,7 @@ pub static TLS: &[Key<TlsConfig>] = &[
         "1.2",
         "Minimum TLS version.",
     )
-    .guards(),
+    .restricts_access(),
     Key::value(
         "pinned_certs",
         Kind::Texts(FINGERPRINT),

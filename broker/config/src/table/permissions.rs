@@ -59,7 +59,7 @@ static SUBJECTS: &[Key<SubjectPermission>] = &[
         "all subjects",
         "Allowed subjects; an empty list allows none.",
     )
-    .guards(),
+    .restricts_access(),
     Key::value(
         "deny",
         Kind::Texts(SUBJECT),
@@ -76,7 +76,7 @@ static SUBSCRIBE: &[Key<SubjectPermission>] = &[
         "all subjects",
         "Allowed subjects; an empty list allows none.",
     )
-    .guards(),
+    .restricts_access(),
     Key::value(
         "deny",
         Kind::Texts(SUBJECT_AND_QUEUE),

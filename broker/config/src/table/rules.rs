@@ -36,7 +36,7 @@ pub const FILE: Rule = Rule {
     allowed: "a file path",
     accepts: is_path,
 };
-pub const FOLDER: Rule = Rule {
+pub const DIRECTORY: Rule = Rule {
     allowed: "a directory path",
     accepts: is_path,
 };

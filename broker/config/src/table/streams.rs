@@ -5,7 +5,7 @@ use super::rules::{DOMAIN, WORD};
 use super::{GIB, HOUR_MS, KIB, MAX_BYTES, MIB, TIB};
 use crate::kind::Kind;
 use crate::options::{AccountStreams, StreamsOptions};
-use crate::schema::{Key, Records, WrongKey};
+use crate::schema::{Key, KeyError, Records};
 
 const MAX_COUNT: u64 = u32::MAX as u64;
 
@@ -241,7 +241,7 @@ const COUNT: Kind = Kind::Count {
     max: MAX_COUNT,
 };
 
-fn push_account(streams: &mut StreamsOptions, account: AccountStreams) -> Result<(), WrongKey> {
+fn push_account(streams: &mut StreamsOptions, account: AccountStreams) -> Result<(), KeyError> {
     let name = &account.name;
     if name.is_empty() {
         return Err((

@@ -6,21 +6,21 @@ const USER_NKEY: &str = "UAFHG6FUD2UU4SDFVAFUL5LDFO2XM4WYM76UNXTPJYJK7EEMYRBHT2V
 
 /// Asserts that each file is rejected with the given lines, each prefixed with `m.yaml:`.
 fn refused(cases: &[(&str, &[&str])]) {
-    let mut wrong = String::new();
+    let mut mismatches = String::new();
     for (yaml, expected) in cases {
         let lines = load(yaml).expect_err(yaml);
         let expected: Vec<String> = expected.iter().map(|line| format!("m.yaml:{line}")).collect();
         if lines != expected {
-            wrong.push_str(&format!(
+            mismatches.push_str(&format!(
                 "{yaml}\nlines:    {lines:#?}\nexpected: {expected:#?}\n\n"
             ));
         }
     }
-    assert!(wrong.is_empty(), "{wrong}");
+    assert!(mismatches.is_empty(), "{mismatches}");
 }
 
 #[test]
-fn characters_that_can_not_be_seen_are_named() {
+fn invisible_characters_are_named() {
     refused(&[
         (
             "nats:\n  port:\u{a0}4222\n  host: a\n",
@@ -62,10 +62,10 @@ fn characters_that_can_not_be_seen_are_named() {
 }
 
 #[test]
-fn a_secret_that_is_given_is_not_empty() {
+fn empty_secrets_are_rejected() {
     const EMPTY: &str =
         "the value is empty; allowed: a non-empty string (surrounding line endings are removed), or null";
-    for (yaml, place) in [
+    for (yaml, location) in [
         ("auth: {token: }\n", "1:13: auth.token"),
         ("auth: {token: \"\"}\n", "1:15: auth.token"),
         ("auth:\n  token: |\n\n  no_auth_user: null\n", "2:3: auth.token"),
@@ -74,12 +74,12 @@ fn a_secret_that_is_given_is_not_empty() {
             "1:36: auth.users[0].password",
         ),
     ] {
-        refused(&[(yaml, &[&format!("{place}: {EMPTY}")])]);
+        refused(&[(yaml, &[&format!("{location}: {EMPTY}")])]);
     }
 }
 
 #[test]
-fn text_that_is_no_yaml() {
+fn invalid_yaml() {
     refused(&[
         (
             "nats: {port: 1",
@@ -123,7 +123,7 @@ fn text_that_is_no_yaml() {
 }
 
 #[test]
-fn keys_that_do_not_exist() {
+fn unknown_keys() {
     refused(&[
         (
             "nats:\n  prot: 4222\n",
@@ -260,10 +260,10 @@ fn values_of_the_wrong_type() {
 }
 
 #[test]
-fn sizes_and_durations_without_sense() {
+fn invalid_sizes_and_durations() {
     let size = "nats.max_payload";
     let sizes = "allowed: 1B to 64MiB, in B, KiB, MiB, GiB, KB, MB or GB";
-    for (value, wrong) in [
+    for (value, error) in [
         ("1048576", "\"1048576\" has no unit"),
         ("64kb", "\"64kb\" has the unknown unit \"kb\""),
         ("64 parsecs", "\"64 parsecs\" has the unknown unit \"parsecs\""),
@@ -279,11 +279,11 @@ fn sizes_and_durations_without_sense() {
     ] {
         refused(&[(
             &format!("nats:\n  max_payload: {value}\n"),
-            &[&format!("2:16: {size}: {wrong}; {sizes}")],
+            &[&format!("2:16: {size}: {error}; {sizes}")],
         )]);
     }
     let durations = "allowed: 0ms to 1h, in ms, s, m or h";
-    for (value, wrong) in [
+    for (value, error) in [
         ("20", "\"20\" has no unit"),
         ("2d", "\"2d\" has the unknown unit \"d\""),
         ("1m30s", "\"1m30s\" has the unknown unit \"m30s\""),
@@ -291,7 +291,7 @@ fn sizes_and_durations_without_sense() {
         ("61m", "61m is above the maximum"),
     ] {
         let yaml = format!("drain_timeout: {value}\n");
-        refused(&[(&yaml, &[&format!("1:16: drain_timeout: {wrong}; {durations}")])]);
+        refused(&[(&yaml, &[&format!("1:16: drain_timeout: {error}; {durations}")])]);
     }
 }
 
@@ -336,7 +336,7 @@ fn values_out_of_bounds() {
 }
 
 #[test]
-fn texts_of_the_wrong_shape() {
+fn malformed_strings() {
     refused(&[
         (
             "log: {level: loud}\n",
@@ -405,7 +405,7 @@ fn texts_of_the_wrong_shape() {
 }
 
 #[test]
-fn ports_that_clash() {
+fn conflicting_ports() {
     refused(&[
         (
             "nats:\n  port: 8222\n",
@@ -457,7 +457,7 @@ fn ports_that_clash() {
 }
 
 #[test]
-fn files_that_are_not_there() {
+fn missing_or_invalid_files() {
     refused(&[
         (
             "nats:\n  tls: {}\n",
@@ -510,7 +510,7 @@ fn files_that_are_not_there() {
 }
 
 #[test]
-fn keys_that_need_others() {
+fn constraints_between_keys() {
     let tls = "cert_file: $DIR/cert.pem\n    key_file: $DIR/key.pem";
     refused(&[
         (
@@ -719,7 +719,7 @@ fn bridges() {
 }
 
 #[test]
-fn every_problem_has_its_line_in_the_order_of_the_file() {
+fn problems_are_listed_in_file_order() {
     refused(&[(
         "nats:\n  port: x\n  max_payload: 1\nlog:\n  leve: info\n",
         &[

@@ -13,8 +13,8 @@ const DURATION: &str = "^(0|[0-9]+ *(ms|s|m|h))$";
 
 #[test]
 fn the_schema_of_the_chart_is_current() {
-    let folder = std::env::var("CARGO_MANIFEST_DIR").unwrap();
-    let path = Path::new(&folder).join("../../deploy/chart/values.schema.json");
+    let manifest_dir = std::env::var("CARGO_MANIFEST_DIR").unwrap();
+    let path = Path::new(&manifest_dir).join("../../deploy/chart/values.schema.json");
     let mut schema: Value = serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
     let current = section(&default_entries());
     if std::env::var_os("UPDATE_REFERENCE").is_some() {

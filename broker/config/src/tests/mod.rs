@@ -5,9 +5,9 @@
 mod auth;
 mod bad_files;
 mod chart;
+mod key_table;
 mod round_trip;
 mod sources;
-mod the_table;
 mod variables;
 
 use std::fs;
@@ -35,10 +35,10 @@ fn load(yaml: &str) -> Result<Options, Vec<String>> {
 }
 
 fn load_with(yaml: &str, sources: Sources) -> Result<Options, LoadError> {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path().to_str().unwrap();
-    samples::write(folder.path());
-    let file = folder.path().join("m.yaml");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir.path().to_str().unwrap();
+    samples::write(temp_dir.path());
+    let file = temp_dir.path().join("m.yaml");
     fs::write(&file, yaml.replace("$DIR", dir)).unwrap();
     let result = Sources {
         file: Some(file),

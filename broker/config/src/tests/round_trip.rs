@@ -211,7 +211,7 @@ prop_compose! {
 }
 
 #[test]
-fn the_default_prints_and_loads() {
+fn default_options_round_trip() {
     let default = Options::default();
     assert_eq!(reload(&effective_yaml(&default)), default);
 }
@@ -284,7 +284,7 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn printed_options_load_to_the_same(
+    fn printed_options_round_trip(
         seed: u64,
         users in prop::collection::vec(any_user(), 0..4),
         accounts in prop::collection::vec(any_account(), 0..3),

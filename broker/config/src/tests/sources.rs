@@ -29,7 +29,7 @@ fn flag(flag: &str, key: &str, text: &str) -> Setting {
 }
 
 #[test]
-fn nothing_given_is_the_embedded_default() {
+fn no_sources_yield_the_defaults() {
     let options = Sources::default().load().unwrap();
     assert_eq!(options, Options::default());
     assert_eq!(options.data_dir, PathBuf::from("./mainstem-data"));
@@ -45,7 +45,7 @@ fn nothing_given_is_the_embedded_default() {
 }
 
 #[test]
-fn empty_files_are_the_default_too() {
+fn empty_files_yield_the_defaults() {
     for yaml in [
         "",
         "# nothing\n",
@@ -66,7 +66,7 @@ fn empty_files_are_the_default_too() {
 }
 
 #[test]
-fn a_file_says_everything() {
+fn a_file_sets_keys_of_every_kind() {
     let options = load(
         "server_name: n1\n\
          drain_timeout: 5s\n\
@@ -127,7 +127,7 @@ fn a_file_says_everything() {
 }
 
 #[test]
-fn flags_override_the_environment_and_that_the_file() {
+fn flags_override_variables_which_override_the_file() {
     let yaml = "nats: {port: 1, host: file}\nlog: {level: warn}\n";
     let sources = Sources {
         flags: vec![flag("--nats-port", "nats.port", "3")],
@@ -165,7 +165,7 @@ fn variables_reach_every_kind_of_key() {
 }
 
 #[test]
-fn a_secret_comes_without_the_line_end_of_its_source() {
+fn trailing_newlines_are_stripped_from_secrets() {
     let token = |yaml: &str, sources: Sources| load_with(yaml, sources).map(|options| options.auth.token);
     let given = Ok(Some("s3cret".to_owned()));
     let variable = |text| environment(&[("MAINSTEM_AUTH_TOKEN", text)]);
@@ -192,7 +192,7 @@ fn a_secret_comes_without_the_line_end_of_its_source() {
 }
 
 #[test]
-fn an_empty_variable_takes_no_token_away() {
+fn an_empty_variable_does_not_unset_the_token() {
     for text in ["", "\n", " "] {
         let failure = load_with(
             "auth: {token: s3cret}\n",
@@ -219,7 +219,7 @@ fn an_empty_variable_takes_no_token_away() {
 }
 
 #[test]
-fn what_is_empty_opens_no_door() {
+fn empty_values_do_not_lift_restrictions() {
     let variables = environment(&[("MAINSTEM_AUTH_USERS_FILE", "")]);
     let lines = load_with("auth: {users_file: /etc/users}\n", variables)
         .unwrap_err()
@@ -228,7 +228,7 @@ fn what_is_empty_opens_no_door() {
         lines[0].starts_with("MAINSTEM_AUTH_USERS_FILE: auth.users_file: the value is empty; "),
         "{lines:?}"
     );
-    for (variable, text, wrong) in [
+    for (variable, text, expected_error) in [
         (
             "MAINSTEM_NATS_TLS_PINNED_CERTS",
             ",",
@@ -241,7 +241,7 @@ fn what_is_empty_opens_no_door() {
         ),
     ] {
         let lines = environment(&[(variable, text)]).load().unwrap_err().lines;
-        assert!(lines[0].contains(wrong), "{lines:?}");
+        assert!(lines[0].contains(expected_error), "{lines:?}");
     }
     for keys in ["allowed_connection_types:", "permissions: {publish: {allow: }}"] {
         let text = format!("auth:\n  users:\n    - name: a\n      password: b\n      {keys}\n");
@@ -260,8 +260,8 @@ fn what_is_empty_opens_no_door() {
 
 #[test]
 fn a_file_may_be_utf_16() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("m.yaml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("m.yaml");
     let load = |units: &mut dyn Iterator<Item = [u8; 2]>| {
         std::fs::write(&path, units.flatten().collect::<Vec<u8>>()).unwrap();
         let sources = Sources {
@@ -277,7 +277,7 @@ fn a_file_may_be_utf_16() {
 }
 
 #[test]
-fn a_stop_fits_into_what_docker_waits() {
+fn default_drain_fits_within_docker_stop_timeout() {
     // Docker waits 10 s, which must also cover ending waiting consumers and closing the store.
     assert!(Options::default().drain_timeout_ms <= 7_000);
 }
@@ -318,7 +318,7 @@ fn problems_name_the_variable_or_flag() {
 }
 
 #[test]
-fn variables_that_mean_nothing_are_warned_about() {
+fn unknown_variables_produce_warnings() {
     let sources = environment(&[
         ("MAINSTEM_NATS_PROT", "1"),
         ("MAINSTEM_ZEBRA", "1"),
@@ -339,15 +339,15 @@ fn variables_that_mean_nothing_are_warned_about() {
 }
 
 #[test]
-fn metrics_on_the_monitoring_port_are_no_second_listener() {
+fn metrics_port_equal_to_monitoring_port_adds_no_listener() {
     let options = load("admin: {metrics_port: 8222}\n").unwrap();
     assert_eq!(options.admin.metrics_port, None);
 }
 
 #[test]
 fn unreadable_files_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("m.yaml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("m.yaml");
     let load = || {
         let failure = Sources {
             file: Some(path.clone()),
@@ -358,7 +358,7 @@ fn unreadable_files_are_refused() {
         assert!(!failure.is_usage);
         failure
             .to_string()
-            .replace(&format!("{}/", folder.path().display()), "")
+            .replace(&format!("{}/", dir.path().display()), "")
     };
     let missing = load();
     assert_eq!(
@@ -375,7 +375,7 @@ fn unreadable_files_are_refused() {
 }
 
 #[test]
-fn aliases_cannot_unfold_without_bound() {
+fn yaml_alias_expansion_is_bounded() {
     let mut yaml = "a: &a0 [x,x,x,x,x,x,x,x,x,x]\n".to_owned();
     for n in 1..8 {
         let inner = vec![format!("*a{}", n - 1); 10].join(",");
@@ -389,9 +389,9 @@ fn aliases_cannot_unfold_without_bound() {
 }
 
 #[test]
-fn a_password_may_stand_in_a_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("alice");
+fn a_password_can_be_read_from_a_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("alice");
     let yaml = |more: &str| {
         format!(
             "auth: {{users: [{{name: alice, password_file: {}{more}}}]}}\n",
@@ -418,12 +418,12 @@ fn a_password_may_stand_in_a_file() {
 }
 
 #[test]
-fn off_may_stand_in_quotes() {
+fn off_may_be_quoted() {
     assert_eq!(load("admin: {port: \"off\"}\n").unwrap().admin.port, None);
 }
 
 #[test]
-fn the_founder_is_a_peer() {
+fn the_founder_must_be_a_peer() {
     let yaml = |founder: &str| format!("cluster: {{peers: [a:1, b:1], founder: {founder}}}\n");
     assert_eq!(
         load(&yaml("\"b:1\"")).unwrap().cluster.founder.as_deref(),

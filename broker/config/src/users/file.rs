@@ -9,7 +9,7 @@ use std::sync::Arc;
 use mainstem_core::auth::check_stored;
 use mainstem_core::config::{AuthConfig, Credential, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, UserConfig};
 
-use super::line::{Line, Wrong};
+use super::line::{Line, LineError};
 use crate::report::{Origin, Report};
 use crate::variables::Variables;
 
@@ -23,7 +23,7 @@ pub(crate) fn load(auth: &mut AuthConfig, variables: &mut Variables<'_>, report:
         return;
     };
     match read(&path) {
-        Ok(text) => auth.listed = users(auth, &path, &text, variables, report),
+        Ok(text) => auth.file_users = users(auth, &path, &text, variables, report),
         Err(error) => report.problem_of(KEY, format!("cannot read {}: {error}", path.display())),
     }
 }
@@ -53,16 +53,16 @@ fn users(
     let roles = auth.roles.iter().map(|role| (role.name.as_str(), role));
     let roles: HashMap<&str, _> = roles.collect();
     let mut names: HashSet<&str> = auth.users.iter().map(|user| user.name.as_str()).collect();
-    let mut user = |text| -> Result<Option<Arc<UserConfig>>, Wrong> {
+    let mut user = |text| -> Result<Option<Arc<UserConfig>>, LineError> {
         let Some(line) = Line::read(text)? else {
             return Ok(None);
         };
-        let wrong = |text| Wrong { column: 1, text };
+        let line_error = |text| LineError { column: 1, text };
         let Line { name, secret, .. } = line;
-        let password = password(secret, variables).map_err(wrong)?;
+        let password = password(secret, variables).map_err(line_error)?;
         let account = line.account.unwrap_or(GLOBAL_ACCOUNT);
         if !accounts.contains(account) {
-            return Err(wrong(format!(
+            return Err(line_error(format!(
                 "unknown account {account:?}; allowed: a name from auth.accounts"
             )));
         }
@@ -70,13 +70,13 @@ fn users(
             None => (None, None),
             Some(Ok(role)) => (role.permissions.clone(), role.admin_role),
             Some(Err(role)) => {
-                return Err(wrong(format!(
+                return Err(line_error(format!(
                     "unknown role {role:?}; allowed: a name from auth.roles"
                 )));
             }
         };
         if !names.insert(name) {
-            return Err(wrong(format!(
+            return Err(line_error(format!(
                 "{name:?} is already defined; users must be unique"
             )));
         }
@@ -90,14 +90,14 @@ fn users(
             admin_role,
         })))
     };
-    let shown: Arc<str> = path.to_string_lossy().into();
+    let display_path: Arc<str> = path.to_string_lossy().into();
     let mut users = Vec::new();
     for (index, line) in text.lines().enumerate() {
         match user(line) {
             Ok(user) => users.extend(user),
-            Err(Wrong { column, text }) => {
+            Err(LineError { column, text }) => {
                 let origin = Origin::File {
-                    path: Arc::clone(&shown),
+                    path: Arc::clone(&display_path),
                     line: index + 1,
                     column,
                 };
@@ -115,7 +115,7 @@ fn password(secret: &str, variables: &mut Variables<'_>) -> Result<String, Strin
     };
     let value =
         crate::secret::read(&value).ok_or_else(|| format!("the environment variable {name} is empty"))?;
-    check_stored(value).map_err(|why| format!("{name}: {why}"))?;
+    check_stored(value).map_err(|reason| format!("{name}: {reason}"))?;
     Ok(value.to_owned())
 }
 
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_users() {
+    fn each_line_defines_a_user() {
         let (users, problems) = read_all("a x\r\n# none\n\nb y account=A role=device\r\nc z role=device");
         assert!(problems.is_empty(), "{problems:?}");
         let seen: Vec<_> = users.iter().map(|user| (&*user.name, &*user.account)).collect();
@@ -187,14 +187,14 @@ mod tests {
 
     #[test]
     fn byte_order_mark_and_line_endings_are_normalized() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("users");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("users");
         std::fs::write(&file, "\u{feff}# users\ra x\rb y\r\n").unwrap();
         assert_eq!(read(&file).unwrap(), "# users\na x\nb y\n");
     }
 
     #[test]
-    fn every_bad_line_is_named() {
+    fn every_invalid_line_is_reported() {
         let (_, problems) = read_all("a\nboss x\nb x\nb x\nc x account=B\nd x role=r\n");
         assert_eq!(
             problems,

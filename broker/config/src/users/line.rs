@@ -18,7 +18,7 @@ pub struct Line<'a> {
 
 /// A syntax error in a line, with its column.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Wrong {
+pub struct LineError {
     pub column: usize,
     pub text: String,
 }
@@ -39,31 +39,31 @@ impl<'a> Line<'a> {
     ///
     /// # Errors
     /// The line is malformed. The message never includes the secret.
-    pub fn read(text: &'a str) -> Result<Option<Self>, Wrong> {
+    pub fn read(text: &'a str) -> Result<Option<Self>, LineError> {
         let Some(name) = name_of(text) else {
             return Ok(None);
         };
-        let wrong = |field: &str, why: String| Wrong {
+        let error_at = |field: &str, message: String| LineError {
             column: 1 + field.as_ptr() as usize - text.as_ptr() as usize,
-            text: why,
+            text: message,
         };
         let mut fields = text.split(BLANKS).filter(|field| !field.is_empty()).skip(1);
         if !is_field(name) {
-            return Err(wrong(
+            return Err(error_at(
                 name,
                 format!("user name {name:?} contains whitespace or control characters"),
             ));
         }
         let Some(secret) = fields.next() else {
-            return Err(wrong(name, format!("user {name:?} has no password")));
+            return Err(error_at(name, format!("user {name:?} has no password")));
         };
         if !is_field(secret) {
-            return Err(wrong(
+            return Err(error_at(
                 secret,
                 "the password contains whitespace; use a password hash instead".into(),
             ));
         }
-        check_stored(secret).map_err(|why| wrong(secret, why.to_string()))?;
+        check_stored(secret).map_err(|message| error_at(secret, message.to_string()))?;
         let mut line = Self {
             name,
             secret,
@@ -71,18 +71,18 @@ impl<'a> Line<'a> {
             role: None,
         };
         for field in fields {
-            let (place, value) = match field.split_once('=') {
+            let (slot, value) = match field.split_once('=') {
                 Some(("account", value)) => (&mut line.account, value),
                 Some(("role", value)) => (&mut line.role, value),
                 _ => {
                     // Do not echo the field, which may be part of the password.
-                    let why = "unexpected field after the password (which cannot contain spaces); allowed: account=NAME, role=NAME";
-                    return Err(wrong(field, why.into()));
+                    let message = "unexpected field after the password (which cannot contain spaces); allowed: account=NAME, role=NAME";
+                    return Err(error_at(field, message.into()));
                 }
             };
-            if !is_field(value) || place.replace(value).is_some() {
-                let why = format!("{field:?} is empty or repeated; allowed: one name");
-                return Err(wrong(field, why));
+            if !is_field(value) || slot.replace(value).is_some() {
+                let message = format!("{field:?} is empty or repeated; allowed: one name");
+                return Err(error_at(field, message));
             }
         }
         Ok(Some(line))
@@ -109,17 +109,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_line_says() {
+    fn parses_fields_and_skips_comments() {
         let line = Line::read("\t a  s=#1 role=r\taccount=A ").unwrap().unwrap();
         assert_eq!((line.name, line.secret), ("a", "s=#1"));
         assert_eq!((line.account, line.role), (Some("A"), Some("r")));
-        for nobody in ["", "  ", "# a b", " #"] {
-            assert_eq!(Line::read(nobody), Ok(None), "{nobody:?}");
+        for blank in ["", "  ", "# a b", " #"] {
+            assert_eq!(Line::read(blank), Ok(None), "{blank:?}");
         }
     }
 
     #[test]
-    fn what_is_wrong_is_shown_without_the_secret() {
+    fn errors_do_not_reveal_the_secret() {
         for (text, column, part) in [
             ("  alice", 3, "user \"alice\" has no password"),
             ("a s3cret sacred", 10, "after the password"),
@@ -129,15 +129,15 @@ mod tests {
             ("a SCRAM-SHA-256$4096:s3cret", 3, "SCRAM"),
             ("a $2b$10$s3cret", 3, "bcrypt"),
         ] {
-            let wrong = Line::read(text).unwrap_err();
-            assert_eq!(wrong.column, column, "{text}");
+            let error = Line::read(text).unwrap_err();
+            assert_eq!(error.column, column, "{text}");
             assert!(
-                wrong.text.contains(part)
+                error.text.contains(part)
                     && !["cret", "sacred"]
                         .iter()
-                        .any(|secret| wrong.text.contains(secret)),
+                        .any(|secret| error.text.contains(secret)),
                 "{text}: {}",
-                wrong.text
+                error.text
             );
         }
     }

@@ -79,7 +79,7 @@ impl Access {
     /// Replaces the users. Frontends then [`recheck`](Self::recheck) their connections.
     pub fn reload(&self, config: &AuthConfig, accounts: &Accounts) {
         self.users.store(Arc::new(
-            Authenticator::new(config, accounts).after(&self.users.load()),
+            Authenticator::new(config, accounts).with_cache_from(&self.users.load()),
         ));
         self.generation.fetch_add(1, Ordering::Release);
         self.reloads.send_replace(());
@@ -101,30 +101,34 @@ impl Access {
     }
 
     /// Verifies credentials. `label` identifies the connection in the log.
-    pub fn authenticate(self: &Arc<Self>, label: &str, shown: &Credentials<'_>) -> Login {
+    pub fn authenticate(self: &Arc<Self>, label: &str, presented: &Credentials<'_>) -> Login {
         let users = self.users();
-        match users.check(shown) {
+        match users.check(presented) {
             Verdict::Accepted(principal) => Login::Done(users.renew(&principal)),
-            Verdict::Refused => Login::Done(Err(failed(label, shown.logged_name(), AuthError::Credentials))),
+            Verdict::Refused => Login::Done(Err(log_failure(
+                label,
+                presented.logged_name(),
+                AuthError::Credentials,
+            ))),
             Verdict::NeedsHash { check, identity } => {
                 let (access, verified) = (Arc::clone(self), self.pool.verify(check));
-                let (label, name) = (label.to_owned(), shown.logged_name().to_owned());
+                let (label, name) = (label.to_owned(), presented.logged_name().to_owned());
                 Login::Pending(Box::pin(async move {
                     let outcome = match verified.await {
                         Ok(true) => access.renew(&identity),
                         Ok(false) => Err(AuthError::Credentials),
                         Err(_) => Err(AuthError::Busy),
                     };
-                    outcome.map_err(|error| failed(&label, &name, error))
+                    outcome.map_err(|error| log_failure(&label, &name, error))
                 }))
             }
         }
     }
 
     /// Returns the principal of a connection that has not sent credentials yet, if it needs none. Logs nothing.
-    pub fn implicit(&self, shown: &Credentials<'_>) -> Option<Principal> {
+    pub fn implicit(&self, presented: &Credentials<'_>) -> Option<Principal> {
         let users = self.users();
-        match users.check(shown) {
+        match users.check(presented) {
             Verdict::Accepted(principal) => users.renew(&principal).ok(),
             _ => None,
         }
@@ -142,7 +146,7 @@ impl Access {
         connection_type: &str,
     ) -> Result<(ScramLogin, String), AuthError> {
         let begun = self.users().begin_scram(mechanism, message, connection_type);
-        begun.map_err(|error| failed(label, "", AuthError::Scram(error)))
+        begun.map_err(|error| log_failure(label, "", AuthError::Scram(error)))
     }
 
     /// Verifies a client's SCRAM proof. Yields the principal and the server's final message.
@@ -155,14 +159,14 @@ impl Access {
         let (access, label, name) = (Arc::clone(self), label.to_owned(), login.name.clone());
         let conclude = move |proved: Option<Result<(Principal, String), ScramError>>| {
             let outcome = match proved {
-                Some(Ok((principal, answer))) => {
-                    access.renew(&principal).map(|principal| (principal, answer))
-                }
+                Some(Ok((principal, server_final))) => access
+                    .renew(&principal)
+                    .map(|principal| (principal, server_final)),
                 Some(Err(ScramError::WrongProof)) => Err(AuthError::Credentials),
                 Some(Err(error)) => Err(AuthError::Scram(error)),
                 None => Err(AuthError::Busy),
             };
-            outcome.map_err(|error| failed(&label, &name, error))
+            outcome.map_err(|error| log_failure(&label, &name, error))
         };
         if !login.is_slow() {
             return Login::Done(conclude(Some(login.finish(message))));
@@ -247,7 +251,7 @@ impl Access {
     }
 }
 
-fn failed(label: &str, name: &str, error: AuthError) -> AuthError {
+fn log_failure(label: &str, name: &str, error: AuthError) -> AuthError {
     let name: String = name.chars().take(LOGGED_NAME_CHARS).collect();
     match (error, name.as_str()) {
         (AuthError::Busy, _) => tracing::error!("{label} - too many pending password checks"),

@@ -103,7 +103,7 @@ impl Actor {
     }
 
     /// Creates the actor for a client of the operator subjects, which is restricted only by its subject permissions.
-    pub fn of_client(access: &Arc<Access>, principal: Principal, user: Option<&str>) -> Self {
+    pub fn for_operator_client(access: &Arc<Access>, principal: Principal, user: Option<&str>) -> Self {
         let users = access.users();
         let role = user.and_then(|name| users.role_of(&users.users.get(name)?.config));
         let request = Request {

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use super::HashCheck;
 
 /// Maximum queued checks: enough for all devices of a site to reconnect at once.
-const MAX_WAITING: usize = 16_384;
+const MAX_QUEUED_CHECKS: usize = 16_384;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -21,7 +21,7 @@ type Job = Box<dyn FnOnce() + Send>;
 pub struct HashPool {
     waiting: Arc<Mutex<VecDeque<Job>>>,
     /// Carries one wake-up per queued job.
-    calls: Sender<()>,
+    wakeups: Sender<()>,
 }
 
 impl HashPool {
@@ -30,38 +30,38 @@ impl HashPool {
     /// # Errors
     /// A thread cannot be spawned.
     pub fn start(threads: usize) -> std::io::Result<Self> {
-        let (calls, called) = bounded(MAX_WAITING);
+        let (wakeups, woken) = bounded(MAX_QUEUED_CHECKS);
         let waiting = Arc::new(Mutex::new(VecDeque::<Job>::new()));
         for index in 0..threads.max(1) {
-            let (called, waiting) = (called.clone(), Arc::clone(&waiting));
+            let (woken, waiting) = (woken.clone(), Arc::clone(&waiting));
             let next = move || waiting.lock().pop_back();
             thread::Builder::new()
                 .name(format!("hash-{index}"))
-                .spawn(move || called.iter().filter_map(|()| next()).for_each(|job| job()))?;
+                .spawn(move || woken.iter().filter_map(|()| next()).for_each(|job| job()))?;
         }
-        Ok(Self { waiting, calls })
+        Ok(Self { waiting, wakeups })
     }
 
     /// Queues a password check. The receiver fails if the check is evicted as the oldest in a full queue.
     pub fn verify(&self, check: HashCheck) -> oneshot::Receiver<bool> {
-        self.run(move || check.is_right())
+        self.run(move || check.is_correct())
     }
 
     /// Queues any similarly slow work.
     pub fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
-        let (answer, receiver) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let job = Box::new(move || {
             // Skip the hash if the client has disconnected.
-            if !answer.is_closed() {
-                let _ = answer.send(work());
+            if !reply.is_closed() {
+                let _ = reply.send(work());
             }
         });
         let mut waiting = self.waiting.lock();
         waiting.push_back(job);
         // If the queue is full, evict the oldest job; the new one reuses its wake-up.
-        let given_up = self.calls.try_send(()).is_err().then(|| waiting.pop_front());
+        let evicted = self.wakeups.try_send(()).is_err().then(|| waiting.pop_front());
         drop(waiting);
-        drop(given_up);
+        drop(evicted);
         receiver
     }
 }
@@ -71,25 +71,25 @@ impl HashPool {
 mod tests {
     use std::sync::mpsc::sync_channel;
 
-    use super::super::password::Known;
+    use super::super::password::VerifiedPassword;
     use super::*;
 
     #[tokio::test]
-    async fn tells_right_from_wrong() {
+    async fn accepts_only_the_correct_password() {
         let hash = bcrypt::hash("secret", 4).unwrap();
         let pool = HashPool::start(1).unwrap();
-        for (hash, shown, is_right) in [
+        for (hash, presented, is_right) in [
             (&hash[..], "secret", true),
             (&hash, "other", false),
             ("no hash", "other", false),
         ] {
-            let check = HashCheck::new(hash, shown, &Known::default()).unwrap();
+            let check = HashCheck::new(hash, presented, &VerifiedPassword::default()).unwrap();
             assert_eq!(pool.verify(check).await, Ok(is_right));
         }
     }
 
     #[tokio::test]
-    async fn the_newest_is_first_and_the_oldest_is_given_up() {
+    async fn newest_job_runs_first_and_oldest_is_evicted() {
         let pool = HashPool::start(1).unwrap();
         let (go, stop) = sync_channel::<()>(0);
         let (started, begun) = oneshot::channel();
@@ -100,16 +100,16 @@ mod tests {
             let done = Arc::clone(&done);
             pool.run(move || done.lock().push(number))
         };
-        let mut waiting: Vec<_> = (0..MAX_WAITING + 2).map(job).collect();
-        for given_up in waiting.drain(..2) {
-            assert!(given_up.await.is_err());
+        let mut waiting: Vec<_> = (0..MAX_QUEUED_CHECKS + 2).map(job).collect();
+        for evicted in waiting.drain(..2) {
+            assert!(evicted.await.is_err());
         }
         drop(go);
         first.await.unwrap().0.unwrap();
-        for answer in waiting {
-            answer.await.unwrap();
+        for reply in waiting {
+            reply.await.unwrap();
         }
-        let newest_first: Vec<_> = (2..MAX_WAITING + 2).rev().collect();
+        let newest_first: Vec<_> = (2..MAX_QUEUED_CHECKS + 2).rev().collect();
         assert_eq!(*done.lock(), newest_first);
     }
 }

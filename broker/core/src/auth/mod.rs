@@ -18,13 +18,13 @@ use crate::account::{Account, Accounts};
 use crate::config::{AuthConfig, Credential, SYSTEM_ACCOUNT, UserConfig};
 use crate::permissions::Permissions;
 
-use self::password::{Known, is_equal};
+use self::password::{VerifiedPassword, is_equal};
 use self::scram_login::ScramUsers;
 
 use self::hash_pool::HashPool;
 use self::password::HashCheck;
 use self::principal::Proof;
-pub use crate::permissions::Reach;
+pub use crate::permissions::WildcardScope;
 pub use access::{Access, AuthError, Login, Pending};
 pub use actor::{Actor, ChangeError, Denied, Role};
 pub use audit::{Audit, AuditEntry, Outcome};
@@ -82,9 +82,9 @@ impl<'a> Credentials<'a> {
 pub enum Certificate<'a> {
     /// This listener does not map certificates to users.
     #[default]
-    Irrelevant,
+    NotMapped,
     /// The certificate matches no known user.
-    Nobody,
+    UnknownUser,
     User(&'a str),
 }
 
@@ -107,9 +107,9 @@ pub struct Authenticator {
     scram: ScramUsers,
     /// Also true if a users file is configured but still empty.
     has_users: bool,
-    token: Option<(String, Option<Known>)>,
+    token: Option<(String, Option<VerifiedPassword>)>,
     no_auth_user: Option<String>,
-    asks_everyone: bool,
+    always_requests_auth: bool,
     global: Arc<Account>,
     system_account: String,
     has_nkeys: bool,
@@ -121,12 +121,12 @@ struct User {
     identity: Principal,
     virtual_hosts: Vec<Principal>,
     /// Caches the verified password, if the stored one is a hash.
-    known: Option<Known>,
+    verified: Option<VerifiedPassword>,
 }
 
 impl User {
     /// Whether the user still allows every connection type that `before` did.
-    fn takes_all_of(&self, before: &UserConfig) -> bool {
+    fn allows_connection_types_of(&self, before: &UserConfig) -> bool {
         self.config.allowed_connection_types.as_ref().is_none_or(|now| {
             let before = before.allowed_connection_types.as_ref();
             before.is_some_and(|before| before.iter().all(|kind| now.contains(kind)))
@@ -139,7 +139,7 @@ impl Authenticator {
     fn new(config: &AuthConfig, accounts: &Accounts) -> Self {
         accounts.configure(&config.accounts);
         let own = config.users.iter().cloned().map(Arc::new);
-        let all: Vec<Arc<UserConfig>> = own.chain(config.listed.iter().cloned()).collect();
+        let all: Vec<Arc<UserConfig>> = own.chain(config.file_users.iter().cloned()).collect();
         // Users of one role share its compiled permissions.
         let mut compiled = HashMap::new();
         let user = |config: &Arc<UserConfig>| {
@@ -161,15 +161,15 @@ impl Authenticator {
                 .iter()
                 .map(|host| grant(&host.account, &host.permissions))
                 .collect();
-            let known = match &config.credential {
-                Credential::Password(stored) => known_of(stored),
+            let verified = match &config.credential {
+                Credential::Password(stored) => cache_for(stored),
                 _ => None,
             };
             let user = User {
                 config: Arc::clone(config),
                 identity,
                 virtual_hosts,
-                known,
+                verified,
             };
             (name, user)
         };
@@ -179,11 +179,11 @@ impl Authenticator {
             scram: ScramUsers::new(in_order),
             has_users: !users.is_empty() || config.users_file.is_some(),
             token: config.token.clone().map(|token| {
-                let known = known_of(&token);
-                (token, known)
+                let verified = cache_for(&token);
+                (token, verified)
             }),
             no_auth_user: config.no_auth_user.clone(),
-            asks_everyone: config.asks_everyone,
+            always_requests_auth: config.always_requests_auth,
             global: accounts.global(),
             system_account: config
                 .system_account
@@ -198,12 +198,12 @@ impl Authenticator {
 
     /// Carries over `old`'s cache of verified passwords, for users whose stored hash is unchanged.
     #[must_use]
-    fn after(mut self, old: &Self) -> Self {
-        for (name, user) in self.users.iter_mut().filter(|(_, user)| user.known.is_some()) {
+    fn with_cache_from(mut self, old: &Self) -> Self {
+        for (name, user) in self.users.iter_mut().filter(|(_, user)| user.verified.is_some()) {
             if let Some(before) = old.users.get(name)
                 && before.config.credential == user.config.credential
             {
-                user.known.clone_from(&before.known);
+                user.verified.clone_from(&before.verified);
             }
         }
         self
@@ -280,8 +280,8 @@ impl Authenticator {
     }
 
     /// Whether to advertise that credentials are optional. A client without any becomes the `no_auth_user`.
-    pub fn invites_guests(&self) -> bool {
-        self.no_auth_user.is_some() && !self.asks_everyone
+    pub fn advertises_optional_auth(&self) -> bool {
+        self.no_auth_user.is_some() && !self.always_requests_auth
     }
 
     /// Whether clients can connect without credentials.
@@ -302,7 +302,7 @@ impl Authenticator {
                     self.principal(&before.name, &principal.account.name, principal.client_id.clone());
                 let now = self.users.get(&*before.name);
                 let is_same = now.is_some_and(|now| {
-                    now.config.credential == before.credential && now.takes_all_of(before)
+                    now.config.credential == before.credential && now.allows_connection_types_of(before)
                 });
                 (renewed.ok_or(AuthError::NoAccess)?, is_same)
             }
@@ -328,48 +328,49 @@ impl Authenticator {
         })
     }
 
-    fn check(&self, shown: &Credentials<'_>) -> Verdict {
+    fn check(&self, presented: &Credentials<'_>) -> Verdict {
         let global = |proof| Principal::new(proof, Arc::clone(&self.global), None);
         if !self.is_required() {
-            return match shown.refuses_anonymous {
+            return match presented.refuses_anonymous {
                 true => Verdict::Refused,
                 false => Verdict::Accepted(global(Proof::Anonymous)),
             };
         }
-        match shown.certificate {
-            Certificate::Irrelevant => {}
-            Certificate::Nobody => return Verdict::Refused,
+        match presented.certificate {
+            Certificate::NotMapped => {}
+            Certificate::UnknownUser => return Verdict::Refused,
             Certificate::User(name) => {
-                return match self.allowed(name, shown) {
+                return match self.allowed(name, presented) {
                     Some(user) => Verdict::Accepted(user.identity.clone()),
                     None => Verdict::Refused,
                 };
             }
         }
-        if !shown.nkey.is_empty() {
-            return self.check_nkey(shown);
+        if !presented.nkey.is_empty() {
+            return self.check_nkey(presented);
         }
-        let anonymous = shown.user.is_empty() && shown.password.is_empty() && shown.token.is_empty();
+        let anonymous =
+            presented.user.is_empty() && presented.password.is_empty() && presented.token.is_empty();
         if anonymous {
-            let name = shown
+            let name = presented
                 .no_auth_user
                 .or(self.no_auth_user.as_deref())
-                .filter(|_| !shown.refuses_anonymous);
-            return match name.and_then(|name| self.allowed(name, shown)) {
+                .filter(|_| !presented.refuses_anonymous);
+            return match name.and_then(|name| self.allowed(name, presented)) {
                 Some(user) => Verdict::Accepted(user.identity.clone()),
                 None => Verdict::Refused,
             };
         }
-        let secret = match shown.password_may_be_token {
-            true => shown.password,
-            false => shown.token,
+        let secret = match presented.password_may_be_token {
+            true => presented.password,
+            false => presented.token,
         };
-        match (self.check_password(shown), &self.token) {
-            (Verdict::Refused, Some((token, known)))
-                if shown.user.is_empty() || shown.password_may_be_token =>
+        match (self.check_password(presented), &self.token) {
+            (Verdict::Refused, Some((token, verified)))
+                if presented.user.is_empty() || presented.password_may_be_token =>
             {
                 compare(
-                    (token, known.as_ref()),
+                    (token, verified.as_ref()),
                     secret,
                     global(Proof::Token(token.as_str().into())),
                 )
@@ -378,41 +379,41 @@ impl Authenticator {
         }
     }
 
-    fn allowed(&self, name: &str, shown: &Credentials<'_>) -> Option<&User> {
+    fn allowed(&self, name: &str, presented: &Credentials<'_>) -> Option<&User> {
         let user = self.users.get(name)?;
         let types = user.config.allowed_connection_types.as_ref();
         types
             .is_none_or(|types| {
                 types
                     .iter()
-                    .any(|kind| kind.eq_ignore_ascii_case(shown.connection_type))
+                    .any(|kind| kind.eq_ignore_ascii_case(presented.connection_type))
             })
             .then_some(user)
     }
 
-    fn check_password(&self, shown: &Credentials<'_>) -> Verdict {
-        let Some(user) = self.allowed(shown.user, shown) else {
+    fn check_password(&self, presented: &Credentials<'_>) -> Verdict {
+        let Some(user) = self.allowed(presented.user, presented) else {
             return Verdict::Refused;
         };
         match &user.config.credential {
             Credential::Password(stored) => compare(
-                (stored, user.known.as_ref()),
-                shown.password,
+                (stored, user.verified.as_ref()),
+                presented.password,
                 user.identity.clone(),
             ),
             _ => Verdict::Refused,
         }
     }
 
-    fn check_nkey(&self, shown: &Credentials<'_>) -> Verdict {
+    fn check_nkey(&self, presented: &Credentials<'_>) -> Verdict {
         let signed = || {
-            let key = nkeys::KeyPair::from_public_key(shown.nkey).ok()?;
-            key.verify(shown.nonce, shown.signature).ok()
+            let key = nkeys::KeyPair::from_public_key(presented.nkey).ok()?;
+            key.verify(presented.nonce, presented.signature).ok()
         };
-        match self.allowed(shown.nkey, shown) {
+        match self.allowed(presented.nkey, presented) {
             Some(user)
                 if user.config.credential == Credential::Nkey
-                    && !shown.nonce.is_empty()
+                    && !presented.nonce.is_empty()
                     && signed().is_some() =>
             {
                 Verdict::Accepted(user.identity.clone())
@@ -422,22 +423,26 @@ impl Authenticator {
     }
 }
 
-fn known_of(stored: &str) -> Option<Known> {
-    is_hashed(stored).then(Known::default)
+fn cache_for(stored: &str) -> Option<VerifiedPassword> {
+    is_hashed(stored).then(VerifiedPassword::default)
 }
 
-fn compare((stored, known): (&str, Option<&Known>), shown: &str, identity: Principal) -> Verdict {
-    let is_right = match known {
-        None => is_equal(stored, shown),
-        Some(known) if known.is(shown) => true,
-        Some(known) => {
-            return match HashCheck::new(stored, shown, known) {
+fn compare(
+    (stored, verified): (&str, Option<&VerifiedPassword>),
+    presented: &str,
+    identity: Principal,
+) -> Verdict {
+    let is_correct = match verified {
+        None => is_equal(stored, presented),
+        Some(verified) if verified.matches(presented) => true,
+        Some(verified) => {
+            return match HashCheck::new(stored, presented, verified) {
                 Some(check) => Verdict::NeedsHash { check, identity },
                 None => Verdict::Refused,
             };
         }
     };
-    match is_right {
+    match is_correct {
         true => Verdict::Accepted(identity),
         false => Verdict::Refused,
     }

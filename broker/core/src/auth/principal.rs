@@ -9,7 +9,7 @@ use sha2::Sha256;
 use super::AuthError;
 use crate::account::Account;
 use crate::config::{self, UserConfig};
-use crate::permissions::{Permissions, Reach};
+use crate::permissions::{Permissions, WildcardScope};
 use crate::{address, subject};
 
 /// An authenticated party in one account. It is a snapshot: [`Access`](super::Access) renews it after a reload.
@@ -168,7 +168,7 @@ impl Principal {
     }
 
     /// Whether the principal may publish to every subject of `filter`, as when it sets up forwarding.
-    pub fn may_publish_all(&self, filter: &[u8], reach: Reach) -> bool {
+    pub fn may_publish_all(&self, filter: &[u8], reach: WildcardScope) -> bool {
         !subject::is_reserved(filter) && self.permits(|rules| rules.may_publish_all(filter, reach))
     }
 
@@ -196,7 +196,7 @@ impl Principal {
             // These wrap clients' messages, and full access does not cover their `$` subjects.
             let wrappers: [&[u8]; 3] = [b"$MAINSTEM.undeliverable.", b"$MQTT.msgs.$", b"$MQTT.rmsgs.$"];
             let is_wrapped = wrappers.iter().any(|prefix| subject.starts_with(prefix));
-            self.has_full_access() && (!is_wrapped || self.may_receive_all(b">", Reach::All))
+            self.has_full_access() && (!is_wrapped || self.may_receive_all(b">", WildcardScope::All))
         } else if resource.starts_with(b"$QUEUE.") && !self.may_receive(resource) {
             false
         } else {
@@ -214,17 +214,17 @@ impl Principal {
 
     /// Whether the principal may receive every subject of `filter`. Required where deliveries cannot be filtered per reader:
     /// shared subscriptions, bindings and captures.
-    pub fn may_receive_all(&self, filter: &[u8], reach: Reach) -> bool {
+    pub fn may_receive_all(&self, filter: &[u8], reach: WildcardScope) -> bool {
         self.may_subscribe(filter, None) && !self.denies_any(filter, reach)
     }
 
     /// Whether a subscribe deny rule overlaps `filter`.
-    pub fn denies_any(&self, filter: &[u8], reach: Reach) -> bool {
+    pub fn denies_any(&self, filter: &[u8], reach: WildcardScope) -> bool {
         !self.permits(|rules| !rules.denies_any(filter, reach))
     }
 
     /// As [`denies_any`](Self::denies_any), including the rules for one queue group.
-    pub fn denies_any_in_group(&self, filter: &[u8], group: &[u8], reach: Reach) -> bool {
+    pub fn denies_any_in_group(&self, filter: &[u8], group: &[u8], reach: WildcardScope) -> bool {
         self.denies_any(filter, reach) || !self.permits(|rules| !rules.denies_group(filter, group))
     }
 
@@ -245,16 +245,16 @@ impl Principal {
 
     /// Whether the principal may change or delete the queue or exchange with this subject, or all those that match a filter.
     pub fn may_manage(&self, filter: &[u8]) -> bool {
-        self.may_publish_all(filter, Reach::All)
-            && self.may_receive_all(filter, Reach::All)
+        self.may_publish_all(filter, WildcardScope::All)
+            && self.may_receive_all(filter, WildcardScope::All)
             && self.permits(|rules| rules.may_configure(filter))
     }
 
     /// Whether the principal has full access to the account's topics, queues and exchanges, so that internal state reveals or
     /// grants nothing more.
     pub fn has_full_access(&self) -> bool {
-        self.may_publish_all(b">", Reach::Topics)
-            && self.may_receive_all(b">", Reach::Topics)
+        self.may_publish_all(b">", WildcardScope::Topics)
+            && self.may_receive_all(b">", WildcardScope::Topics)
             && self.may_manage(b"$QUEUE.*")
             && self.may_manage(b"$EXCHANGE.*")
     }

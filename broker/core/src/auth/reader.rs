@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::{Principal, Reach};
+use super::{Principal, WildcardScope};
 use crate::account::Account;
 use crate::config::Permissions;
 
@@ -17,7 +17,7 @@ impl Reader {
     pub fn new(principal: &Principal) -> Self {
         Self(
             principal
-                .denies_any(b">", Reach::All)
+                .denies_any(b">", WildcardScope::All)
                 .then(|| Arc::new(principal.clone())),
         )
     }

@@ -8,7 +8,7 @@ use rand::distr::Alphanumeric;
 use sha2::Sha512;
 
 use super::password::supports_scram;
-use super::scram::{Exchange, MIN_ITERATIONS, Mechanism, Opening, ScramError, Verifier, keyed_hash};
+use super::scram::{ClientFirst, Exchange, MIN_ITERATIONS, Mechanism, ScramError, Verifier, keyed_hash};
 use super::{Authenticator, Credentials, Principal, User};
 use crate::config::Credential;
 
@@ -49,7 +49,9 @@ impl ScramUsers {
     pub(super) fn new<'a>(users: impl Iterator<Item = (&'a Arc<str>, &'a User)>) -> Self {
         let mut names = [Vec::new(), Vec::new()];
         for (name, user) in users {
-            let Some(stored) = user.provable() else { continue };
+            let Some(stored) = user.scram_password() else {
+                continue;
+            };
             let only = stored.parse::<Verifier>().ok().map(|verifier| verifier.mechanism);
             for (names, mechanism) in names.iter_mut().zip(Mechanism::ALL) {
                 if only.is_none_or(|only| only == mechanism) {
@@ -70,7 +72,7 @@ impl ScramUsers {
 
 impl User {
     /// Returns the stored password, if SCRAM can be used with it.
-    fn provable(&self) -> Option<&str> {
+    fn scram_password(&self) -> Option<&str> {
         match &self.config.credential {
             Credential::Password(stored) if supports_scram(stored) => Some(stored),
             _ => None,
@@ -94,16 +96,16 @@ impl Authenticator {
         message: &[u8],
         connection_type: &str,
     ) -> Result<(ScramLogin, String), ScramError> {
-        let opening = Opening::parse(message)?;
-        let shown = Credentials {
+        let client_first = ClientFirst::parse(message)?;
+        let credentials = Credentials {
             connection_type,
             ..Credentials::default()
         };
-        let user = self.allowed(&opening.user, &shown);
-        let known = user.and_then(|user| Some((self.secret(&opening.user, user, mechanism)?, user)));
+        let user = self.allowed(&client_first.user, &credentials);
+        let known = user.and_then(|user| Some((self.secret(&client_first.user, user, mechanism)?, user)));
         let (secret, identity) = match known {
             Some((secret, user)) => (Some(secret), Some(user.identity.clone())),
-            None => (self.stand_in(&opening.user, mechanism), None),
+            None => (self.decoy_secret(&client_first.user, mechanism), None),
         };
         let secret = secret.ok_or(ScramError::Unsupported("the mechanism"))?;
         let (salt, iterations) = match &secret {
@@ -112,8 +114,8 @@ impl Authenticator {
         };
         let nonce = rand::rng().sample_iter(Alphanumeric).take(NONCE_BYTES);
         let nonce: String = nonce.map(char::from).collect();
-        let name = opening.user.to_string();
-        let (exchange, challenge) = Exchange::begin(opening, &nonce, salt, iterations);
+        let name = client_first.user.to_string();
+        let (exchange, challenge) = Exchange::begin(client_first, &nonce, salt, iterations);
         let login = ScramLogin {
             name,
             mechanism,
@@ -125,7 +127,7 @@ impl Authenticator {
     }
 
     fn secret(&self, name: &str, user: &User, mechanism: Mechanism) -> Option<Secret> {
-        let stored = user.provable()?;
+        let stored = user.scram_password()?;
         match stored.parse::<Verifier>() {
             Ok(verifier) => (verifier.mechanism == mechanism).then_some(Secret::Stored(verifier)),
             Err(_) => {
@@ -141,7 +143,7 @@ impl Authenticator {
 
     /// Builds a decoy secret for an unknown user, modelled on a real one, so that neither the challenge nor the timing reveals
     /// the difference.
-    fn stand_in(&self, name: &str, mechanism: Mechanism) -> Option<Secret> {
+    fn decoy_secret(&self, name: &str, mechanism: Mechanism) -> Option<Secret> {
         let names = &self.scram.names[mechanism as usize];
         let (choice, bytes) = self.scram.bytes_for(name);
         let model = u64::from_le_bytes(choice).checked_rem(names.len() as u64)?;
@@ -173,8 +175,8 @@ impl ScramLogin {
                 Verifier::derive(self.mechanism, &password, salt, MIN_ITERATIONS)
             }
         };
-        let answer = self.exchange.finish(message, &verifier)?;
+        let server_final = self.exchange.finish(message, &verifier)?;
         let identity = self.identity.ok_or(ScramError::WrongProof)?;
-        Ok((identity, answer))
+        Ok((identity, server_final))
     }
 }

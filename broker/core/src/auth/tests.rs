@@ -16,15 +16,15 @@ fn user(name: &str, credential: Credential, account: &str) -> UserConfig {
     }
 }
 
-fn accepted(authenticator: &Authenticator, shown: &Credentials<'_>) -> Option<String> {
-    match authenticator.check(shown) {
+fn accepted(authenticator: &Authenticator, presented: &Credentials<'_>) -> Option<String> {
+    match authenticator.check(presented) {
         Verdict::Accepted(identity) => Some(identity.account.name.clone()),
         _ => None,
     }
 }
 
 #[test]
-fn passwords_tokens_and_nobody() {
+fn passwords_tokens_and_anonymous_logins() {
     let accounts = Accounts::default();
     let config = AuthConfig {
         users: vec![
@@ -135,33 +135,36 @@ fn a_slow_password_is_checked_once() {
     let hashes = ["secret", "other"].map(|password| bcrypt::hash(password, 4).unwrap_or_default());
     let config = with_passwords(&[("a", &hashes[0]), ("b", &hashes[0])]);
     let users = Authenticator::new(&config, &accounts);
-    let shown = |user| Credentials {
+    let presented = |user| Credentials {
         user,
         password: "secret",
         ..Default::default()
     };
-    let Verdict::NeedsHash { check, .. } = users.check(&shown("a")) else {
+    let Verdict::NeedsHash { check, .. } = users.check(&presented("a")) else {
         panic!("it was never shown");
     };
-    assert!(check.is_right());
-    assert!(accepted(&users, &shown("a")).is_some());
+    assert!(check.is_correct());
+    assert!(accepted(&users, &presented("a")).is_some());
     let wrong = Credentials {
         password: "wrong",
-        ..shown("a")
+        ..presented("a")
     };
     assert!(matches!(users.check(&wrong), Verdict::NeedsHash { .. }));
     // The cache is per user, even for the same hash.
-    assert!(matches!(users.check(&shown("b")), Verdict::NeedsHash { .. }));
+    assert!(matches!(users.check(&presented("b")), Verdict::NeedsHash { .. }));
     // The cache survives a reload, but not a password change.
-    let same = Authenticator::new(&config, &accounts).after(&users);
-    assert!(accepted(&same, &shown("a")).is_some());
+    let same = Authenticator::new(&config, &accounts).with_cache_from(&users);
+    assert!(accepted(&same, &presented("a")).is_some());
     let changed = with_passwords(&[("a", &hashes[1])]);
-    let changed = Authenticator::new(&changed, &accounts).after(&same);
-    assert!(matches!(changed.check(&shown("a")), Verdict::NeedsHash { .. }));
+    let changed = Authenticator::new(&changed, &accounts).with_cache_from(&same);
+    assert!(matches!(
+        changed.check(&presented("a")),
+        Verdict::NeedsHash { .. }
+    ));
 }
 
 #[test]
-fn scram_is_for_those_whose_secret_fits() {
+fn scram_mechanisms_depend_on_the_stored_secrets() {
     let accounts = Accounts::default();
     let verifier = Verifier::derive(Mechanism::Sha512, "secret", vec![7; 20], 5);
     let hash = bcrypt::hash("secret", 4).unwrap_or_default();
@@ -200,7 +203,7 @@ fn scram_is_for_those_whose_secret_fits() {
 }
 
 #[test]
-fn a_users_file_without_users_lets_nobody_in() {
+fn empty_users_file_refuses_all_clients() {
     let config = AuthConfig {
         users_file: Some("users".into()),
         ..AuthConfig::default()
@@ -211,7 +214,7 @@ fn a_users_file_without_users_lets_nobody_in() {
 }
 
 #[test]
-fn who_was_let_in_before_a_reload_is_looked_at_again() {
+fn principals_are_rechecked_after_a_reload() {
     let accounts = Accounts::default();
     let before = Authenticator::new(&with_passwords(&[("a", "1"), ("b", "1"), ("c", "1")]), &accounts);
     let mut config = with_passwords(&[("a", "1"), ("b", "2")]);
@@ -293,10 +296,13 @@ fn deny_rules_and_internal_subjects_have_no_aliases() {
     assert!(
         principal.may_publish(b"$QUEUE.jobs.priority.2") && !principal.may_receive(b"$QUEUE.pay.priority.2")
     );
-    assert!(principal.may_subscribe(b"door.*", None) && !principal.may_receive_all(b"door.*", Reach::Topics));
     assert!(
-        principal.may_receive_all(b"*.pay", Reach::Topics)
-            && !principal.may_receive_all(b"*.pay", Reach::All)
+        principal.may_subscribe(b"door.*", None)
+            && !principal.may_receive_all(b"door.*", WildcardScope::Topics)
+    );
+    assert!(
+        principal.may_receive_all(b"*.pay", WildcardScope::Topics)
+            && !principal.may_receive_all(b"*.pay", WildcardScope::All)
     );
 }
 

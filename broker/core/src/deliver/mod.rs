@@ -1,16 +1,16 @@
 //! Delivery from a publisher to its recipients: runs, queue groups, and batches from other workers and nodes.
 
-mod image;
+mod encoded_run;
 mod publisher;
 
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use self::image::Image;
+use self::encoded_run::EncodedRun;
 pub use self::publisher::{Forbidden, Publisher};
-use crate::conn::{Conn, LONG_SUBJECT_BYTES, Picked, STALL, Stall};
-use crate::inject::Matched;
+use crate::conn::{Conn, LONG_SUBJECT_BYTES, MAX_STALL, RunSelection, Stall};
+use crate::inject::MatchCache;
 use crate::message::{Address, Batch, BatchRun, Origin, Run};
 use crate::node::{Node, WorkerMessage};
 use crate::route::{Pick, QueueRoute, Route};
@@ -24,7 +24,7 @@ const EAGER_FLUSH_BYTES: usize = 64 << 10;
 impl Worker {
     fn publish_run(&self, publisher: &Rc<Conn>, local: &LocalAccount, run: &Run<'_>) {
         self.send_run(publisher, local, run);
-        if let Some(recipient) = self.behind.take() {
+        if let Some(recipient) = self.slow_recipient.take() {
             *publisher.stall.borrow_mut() = Some(Stall::Recipient(recipient, Instant::now()));
         }
     }
@@ -41,15 +41,15 @@ impl Worker {
             if delivered < run.entries.len() && route.taps.iter().any(|tap| tap.responds(run)) {
                 delivered = run.entries.len();
             }
-            self.tap(&route, publisher, run);
+            self.feed_taps(&route, publisher, run);
         }
-        if route.places != 0 {
+        if route.destinations != 0 {
             let address = Address {
                 account: local.account.id,
-                places: route.places,
+                destinations: route.destinations,
                 queue: None,
                 redirected: false,
-                sole: delivered == 0 && route.queues.is_empty() && route.places.is_power_of_two(),
+                sole: delivered == 0 && route.queues.is_empty() && route.destinations.is_power_of_two(),
                 origin: Some(origin),
                 from_peer: false,
                 tapped: true,
@@ -59,7 +59,7 @@ impl Worker {
             self.outgoing.borrow_mut().push(address, run);
         }
         if route.queues.is_empty() {
-            tell_no_responders(publisher, &run.after(delivered));
+            report_local_no_responders(publisher, &run.after(delivered));
             return;
         }
         for index in 0..run.entries.len() {
@@ -70,13 +70,13 @@ impl Worker {
                 taken |= self.deliver_queue(queue, &single, local, (origin, sole), Some(publisher));
             }
             if !taken {
-                tell_no_responders(publisher, &single);
+                report_local_no_responders(publisher, &single);
             }
         }
     }
 
     /// Passes a run to the taps of its route.
-    pub(crate) fn tap(&self, route: &Route, publisher: &Rc<Conn>, run: &Run<'_>) {
+    pub(crate) fn feed_taps(&self, route: &Route, publisher: &Rc<Conn>, run: &Run<'_>) {
         let source = Source {
             account: publisher.account(),
             node: 0,
@@ -93,12 +93,12 @@ impl Worker {
             entries: stripped.as_deref().unwrap_or(run.entries),
             ..*run
         };
-        let is_stored_apart = self.is_stored_apart.get();
+        let skips_storing_taps = self.skips_storing_taps.get();
         for tap in &route.taps {
-            if is_stored_apart && tap.stores() {
+            if skips_storing_taps && tap.stores() {
                 continue;
             }
-            self.collect_with(tap.collector());
+            self.switch_collector(tap.collector());
             tap.take(source, run);
             if tap.is_full() {
                 *publisher.stall.borrow_mut() = Some(Stall::Tap(Arc::clone(tap)));
@@ -118,8 +118,8 @@ impl Worker {
     ) -> bool {
         match queue.pick(self.random()) {
             None => false,
-            Some(Pick::Place(place)) => {
-                self.redirect(queue, run, local, Hop::first(origin, sole, place));
+            Some(Pick::Remote(destination)) => {
+                self.redirect(queue, run, local, Hop::first(origin, sole, destination));
                 true
             }
             Some(Pick::Member(first)) => {
@@ -127,10 +127,10 @@ impl Worker {
                     return true;
                 }
                 // All local members declined (no echo, or message limit reached), so try another worker or peer.
-                let Some(place) = queue.elsewhere(true) else {
+                let Some(destination) = queue.fallback(true) else {
                     return false;
                 };
-                self.redirect(queue, run, local, Hop::first(origin, sole, place));
+                self.redirect(queue, run, local, Hop::first(origin, sole, destination));
                 true
             }
         }
@@ -156,7 +156,7 @@ impl Worker {
     fn redirect(&self, queue: &QueueRoute, run: &Run<'_>, local: &LocalAccount, hop: Hop<'_>) {
         let address = Address {
             account: local.account.id,
-            places: 1 << hop.place,
+            destinations: 1 << hop.destination,
             queue: Some(&queue.name),
             redirected: hop.redirected,
             sole: hop.sole,
@@ -176,7 +176,7 @@ impl Worker {
         publisher: Option<&Rc<Conn>>,
     ) -> usize {
         let mut delivered = 0;
-        let mut image = Image::new(self, targets.len());
+        let mut encoded = EncodedRun::new(self, targets.len());
         let is_long = run.subject.len() > LONG_SUBJECT_BYTES;
         for target in targets {
             let conn = target.conn();
@@ -184,24 +184,24 @@ impl Worker {
             if target.is_closed() || (own && !conn.echo()) {
                 continue;
             }
-            if is_long && !conn.encoder().takes_subject(run.subject.len()) {
+            if is_long && !conn.encoder().supports_subject_len(run.subject.len()) {
                 continue;
             }
             let taken = target.take(run.entries.len());
-            let picked = match conn.picks() {
-                true => self.pick(&run.first(taken), target, own),
-                false => Picked::All,
+            let selection = match conn.selects() {
+                true => self.select(&run.first(taken), target, own),
+                false => RunSelection::All,
             };
-            match picked {
-                Picked::All if taken > 0 => {
+            match selection {
+                RunSelection::All if taken > 0 => {
                     delivered = delivered.max(taken);
                     let run = run.first(taken);
-                    image.append(&run, target);
-                    self.appended(conn, &run);
+                    encoded.append(&run, target);
+                    self.after_append(conn, &run);
                 }
-                Picked::Written(written) if written > 0 => {
+                RunSelection::Written(written) if written > 0 => {
                     delivered = delivered.max(taken);
-                    self.appended(conn, &run.first(written.min(taken)));
+                    self.after_append(conn, &run.first(written.min(taken)));
                 }
                 _ => {}
             }
@@ -213,22 +213,22 @@ impl Worker {
     }
 
     /// Asks a subscription's frontend which messages of the run it accepts.
-    fn pick(&self, run: &Run<'_>, target: &Subscription, own: bool) -> Picked {
+    fn select(&self, run: &Run<'_>, target: &Subscription, own: bool) -> RunSelection {
         let conn = target.conn();
-        let mut picked = Picked::All;
+        let mut selection = RunSelection::All;
         let mut out = conn.out.borrow_mut();
         out.append(&mut self.pool.borrow_mut(), |out| {
-            picked = conn.io().pick(run, target.id(), own, out);
+            selection = conn.io().select(run, target.id(), own, out);
         });
-        picked
+        selection
     }
 
     /// Updates counters after a run was appended, flushes if much is pending, and enforces the pending limit.
     #[inline]
-    fn appended(&self, conn: &Rc<Conn>, run: &Run<'_>) {
+    fn after_append(&self, conn: &Rc<Conn>, run: &Run<'_>) {
         conn.count_out(run.entries.len() as u64, run.body_bytes());
-        if conn.has_rights() {
-            conn.expect_answers(run);
+        if conn.is_restricted() {
+            conn.track_requests(run);
         }
         self.mark_dirty(conn);
         let pending = conn.pending_bytes();
@@ -241,25 +241,25 @@ impl Worker {
         self.flush(conn);
         let pending = conn.pending_bytes();
         if pending > self.node.limits.max_pending_bytes / 2 {
-            *self.behind.borrow_mut() = Some(Rc::clone(conn));
-            self.cut_beyond_bound(conn);
+            *self.slow_recipient.borrow_mut() = Some(Rc::clone(conn));
+            self.enforce_pending_limit(conn);
         }
     }
 
     /// Delivers a batch from another worker or a peer.
     pub(crate) fn deliver_batch(&self, batch: &Batch) {
-        let mut matched = Matched::new(self);
+        let mut matched = MatchCache::new(self);
         for batch_run in batch
             .runs
             .iter()
-            .filter(|run| run.places & (1 << self.index) != 0)
+            .filter(|run| run.destinations & (1 << self.index) != 0)
         {
             let Some(local) = self.account(batch_run.account) else {
                 continue;
             };
             let run = batch.run(batch_run);
             match batch.queue(batch_run) {
-                Some(name) => self.deliver_sent_to_queue(&local, name, &run, batch, batch_run),
+                Some(name) => self.deliver_routed_to_queue(&local, name, &run, batch, batch_run),
                 None if batch_run.origin.is_none() => {
                     self.deliver_plain(
                         matched.targets(&local, batch.route(batch_run), protected_subject(&run)),
@@ -271,18 +271,18 @@ impl Worker {
                     let route = self.route(&local, run.subject);
                     let delivered = self.deliver_plain(&route.plain, &run, None);
                     if batch_run.sole {
-                        self.tell_origin(batch_run.origin, &run.after(delivered));
+                        self.report_undelivered(batch_run.origin, &run.after(delivered));
                     }
                 }
             }
-            if self.behind.take().is_some() {
-                self.hold_back(batch_run.origin, batch);
+            if self.slow_recipient.take().is_some() {
+                self.stall_publisher(batch_run.origin, batch);
             }
         }
     }
 
     /// Delivers a message that was routed here for a queue group. The local members may have unsubscribed since.
-    fn deliver_sent_to_queue(
+    fn deliver_routed_to_queue(
         &self,
         local: &LocalAccount,
         name: &[u8],
@@ -300,11 +300,11 @@ impl Worker {
             {
                 return;
             }
-            if let Some(place) = queue.elsewhere(!batch_run.from_peer)
+            if let Some(destination) = queue.fallback(!batch_run.from_peer)
                 && !batch_run.redirected
             {
                 let hop = Hop {
-                    place,
+                    destination,
                     redirected: true,
                     sole: batch_run.sole,
                     origin: batch_run.origin,
@@ -315,25 +315,25 @@ impl Worker {
             }
         }
         if batch_run.sole {
-            self.tell_origin(batch_run.origin, run);
+            self.report_undelivered(batch_run.origin, run);
         }
     }
 
-    fn tell_origin(&self, origin: Option<Origin>, run: &Run<'_>) {
+    fn report_undelivered(&self, origin: Option<Origin>, run: &Run<'_>) {
         if let Some(origin) = origin {
-            self.node.tell_origin(origin, run);
+            self.node.report_undelivered(origin, run);
         }
     }
 
-    fn hold_back(&self, origin: Option<Origin>, batch: &Batch) {
+    fn stall_publisher(&self, origin: Option<Origin>, batch: &Batch) {
         let Some(origin) = origin else {
-            return batch.gate.iter().for_each(|gate| gate.close_for(STALL));
+            return batch.gate.iter().for_each(|gate| gate.close_for(MAX_STALL));
         };
         if origin.peer.is_some() {
             // Backpressure does not cross nodes. A recipient that stays behind is disconnected.
             return;
         }
-        let end = Instant::now() + STALL;
+        let end = Instant::now() + MAX_STALL;
         let call = Box::new(move |worker: &Rc<Worker>| {
             if let Some(conn) = worker.conn(origin.conn) {
                 *conn.stall.borrow_mut() = Some(Stall::Until(end));
@@ -345,18 +345,18 @@ impl Worker {
 
 impl Node {
     /// Reports "no responders" to the publisher for each request in the run.
-    pub(crate) fn tell_origin(&self, origin: Origin, run: &Run<'_>) {
+    pub(crate) fn report_undelivered(&self, origin: Origin, run: &Run<'_>) {
         for entry in run.entries.iter().filter(|entry| !entry.reply.is_empty()) {
-            self.tell_nobody(origin, run.subject, run.reply(entry));
+            self.send_no_responders(origin, run.subject, run.reply(entry));
         }
     }
 
     /// Reports "no responders" to the publisher of a request, on this node or another.
-    pub fn tell_nobody_there(&self, source: Source, subject: &[u8], reply: &[u8]) {
+    pub fn report_no_responders(&self, source: Source, subject: &[u8], reply: &[u8]) {
         let peer = match source.node {
             0 => None,
-            node => match self.peers.place_of(node) {
-                Some(place) => Some(place),
+            node => match self.peers.destination_of(node) {
+                Some(destination) => Some(destination),
                 // The publisher's node is no longer a peer.
                 None => return,
             },
@@ -366,13 +366,13 @@ impl Node {
             worker: source.worker,
             conn: source.conn,
         };
-        self.tell_nobody(origin, subject, reply);
+        self.send_no_responders(origin, subject, reply);
     }
 
     /// Reports "no responders" for one request.
-    pub(crate) fn tell_nobody(&self, origin: Origin, subject: &[u8], reply: &[u8]) {
+    pub(crate) fn send_no_responders(&self, origin: Origin, subject: &[u8], reply: &[u8]) {
         if let Some(peer) = origin.peer {
-            return self.peers.tell_nobody(peer, origin, subject, reply);
+            return self.peers.send_no_responders(peer, origin, subject, reply);
         }
         let (subject, reply) = (subject.to_vec(), reply.to_vec());
         let call = Box::new(move |worker: &Rc<Worker>| {
@@ -395,7 +395,7 @@ fn protected_subject<'a>(run: &Run<'a>) -> &'a [u8] {
     }
 }
 
-pub(crate) fn tell_no_responders(publisher: &Rc<Conn>, run: &Run<'_>) {
+pub(crate) fn report_local_no_responders(publisher: &Rc<Conn>, run: &Run<'_>) {
     for entry in run.entries.iter().filter(|entry| !entry.reply.is_empty()) {
         publisher.io().no_responders(run.subject, run.reply(entry));
     }
@@ -403,7 +403,7 @@ pub(crate) fn tell_no_responders(publisher: &Rc<Conn>, run: &Run<'_>) {
 
 /// The forwarding of a queue group message to another worker or peer.
 struct Hop<'a> {
-    place: usize,
+    destination: usize,
     /// This is the second hop; there is no third.
     redirected: bool,
     /// The message has no other recipient.
@@ -414,9 +414,9 @@ struct Hop<'a> {
 }
 
 impl Hop<'_> {
-    fn first(origin: Origin, sole: bool, place: usize) -> Self {
+    fn first(origin: Origin, sole: bool, destination: usize) -> Self {
         Self {
-            place,
+            destination,
             redirected: false,
             sole,
             origin: Some(origin),

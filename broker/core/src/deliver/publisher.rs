@@ -9,7 +9,7 @@ use crate::auth::API_PREFIX;
 use crate::conn::Conn;
 use crate::message::{Entry, Run, Span};
 use crate::subject;
-use crate::witness::{Watched, Witness};
+use crate::trace::{MessageTracer, TracedPublish};
 use crate::worker::{LocalAccount, Worker};
 
 /// Collects one connection's publishes from one read. Consecutive messages with the same subject form a run, which is delivered
@@ -26,7 +26,7 @@ pub struct Publisher<'a> {
     entries: Vec<Entry>,
     bytes: u64,
     restricted: bool,
-    is_stored_apart: bool,
+    skips_storing_taps: bool,
     is_delegated: bool,
 }
 
@@ -35,7 +35,7 @@ pub struct Publisher<'a> {
 pub struct Forbidden;
 
 /// Maximum messages per run, so that its entries fit in the L1 cache.
-const MAX_RUN: usize = 1024;
+const MAX_RUN_MESSAGES: usize = 1024;
 
 impl<'a> Publisher<'a> {
     /// All messages must be slices of `buffer`. `shared` is the same buffer, if it is reference-counted.
@@ -49,16 +49,16 @@ impl<'a> Publisher<'a> {
             subject: b"",
             entries: worker.entries.take(),
             bytes: 0,
-            restricted: conn.has_rights(),
-            is_stored_apart: false,
+            restricted: conn.is_restricted(),
+            skips_storing_taps: false,
             is_delegated: false,
         }
     }
 
     /// Skips the taps that [store](crate::Tap::stores) messages, because the caller stores them itself.
     #[must_use]
-    pub fn stored_apart(mut self) -> Self {
-        self.is_stored_apart = true;
+    pub fn skip_storing_taps(mut self) -> Self {
+        self.skips_storing_taps = true;
         self
     }
 
@@ -73,7 +73,7 @@ impl<'a> Publisher<'a> {
     pub fn identity_changed(&mut self) {
         self.end_run();
         self.local = self.worker.account(self.conn.account());
-        self.restricted = self.conn.has_rights();
+        self.restricted = self.conn.is_restricted();
     }
 
     /// Publishes one message. All slices are of the publisher's buffer.
@@ -94,14 +94,14 @@ impl<'a> Publisher<'a> {
             self.bytes -= body.len() as u64;
             return Err(Forbidden);
         }
-        if subject != self.subject || self.entries.len() >= MAX_RUN {
+        if subject != self.subject || self.entries.len() >= MAX_RUN_MESSAGES {
             let bytes = std::mem::take(&mut self.bytes) - body.len() as u64;
             self.deliver(bytes);
             self.bytes = body.len() as u64;
             self.subject = subject;
         }
-        let reply = Span::of(self.buffer, reply);
-        let body = Span::of(self.buffer, body);
+        let reply = Span::within(self.buffer, reply);
+        let body = Span::within(self.buffer, body);
         self.entries.push(Entry {
             reply,
             body,
@@ -114,13 +114,13 @@ impl<'a> Publisher<'a> {
     ///
     /// # Errors
     /// The user may not publish to this subject.
-    pub fn publish_watched(
+    pub fn publish_traced(
         &mut self,
         subject: &[u8],
         reply: &[u8],
         header_len: usize,
         body: &[u8],
-        witness: &Arc<dyn Witness>,
+        tracer: &Arc<dyn MessageTracer>,
     ) -> Result<(), Forbidden> {
         self.end_run();
         self.conn.count_in(1, body.len() as u64);
@@ -128,26 +128,26 @@ impl<'a> Publisher<'a> {
             return Err(Forbidden);
         }
         let entry = Entry {
-            reply: Span::of(self.buffer, reply),
-            body: Span::of(self.buffer, body),
+            reply: Span::within(self.buffer, reply),
+            body: Span::within(self.buffer, body),
             header_len: header_len as u32,
         };
         let run = Run {
             subject,
             buffer: self.buffer,
-            names: self.buffer,
+            reply_buffer: self.buffer,
             entries: &[entry],
             shared: self.shared,
         };
         if let Some(local) = &self.local {
-            let watched = Watched {
+            let traced = TracedPublish {
                 worker: self.worker,
                 publisher: self.conn,
                 local,
                 run: &run,
-                witness,
+                tracer,
             };
-            watched.publish();
+            traced.publish();
         }
         Ok(())
     }
@@ -187,13 +187,13 @@ impl<'a> Publisher<'a> {
             let run = Run {
                 subject: self.subject,
                 buffer: self.buffer,
-                names: self.buffer,
+                reply_buffer: self.buffer,
                 entries: &self.entries,
                 shared: self.shared,
             };
-            self.worker.is_stored_apart.set(self.is_stored_apart);
+            self.worker.skips_storing_taps.set(self.skips_storing_taps);
             self.worker.publish_run(self.conn, local, &run);
-            self.worker.is_stored_apart.set(false);
+            self.worker.skips_storing_taps.set(false);
         }
         self.entries.clear();
     }

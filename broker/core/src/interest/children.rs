@@ -35,7 +35,7 @@ enum Slot<V> {
     Leaf(Arc<Node<V>>),
     Branch(Arc<Branch<V>>),
     /// Nodes with colliding hashes.
-    Equal(Vec<Arc<Node<V>>>),
+    Collision(Vec<Arc<Node<V>>>),
 }
 
 impl<V> Children<V> {
@@ -54,7 +54,7 @@ impl<V> Children<V> {
         loop {
             match branch.slot(hash, shift)? {
                 Slot::Leaf(node) => return (*node.token == *token).then_some(node),
-                Slot::Equal(nodes) => return nodes.iter().find(|node| *node.token == *token),
+                Slot::Collision(nodes) => return nodes.iter().find(|node| *node.token == *token),
                 Slot::Branch(next) => branch = next,
             }
             shift += BITS;
@@ -73,16 +73,16 @@ impl<V> Children<V> {
 impl<V: Clone> Children<V> {
     pub(super) fn get_or_insert(&mut self, token: &[u8]) -> &mut Node<V> {
         let hash = hash(token);
-        Arc::make_mut(self.place(token, hash, || Arc::new(Node::new(token, hash))))
+        Arc::make_mut(self.entry(token, hash, || Arc::new(Node::new(token, hash))))
     }
 
     /// Inserts a node, replacing any with the same token.
     pub(super) fn put(&mut self, node: &Arc<Node<V>>) {
-        *self.place(&node.token, node.hash, || Arc::clone(node)) = Arc::clone(node);
+        *self.entry(&node.token, node.hash, || Arc::clone(node)) = Arc::clone(node);
     }
 
     /// Returns the node for a token, creating it with `make` if necessary.
-    fn place(&mut self, token: &[u8], hash: u64, make: impl Fn() -> Arc<Node<V>>) -> &mut Arc<Node<V>> {
+    fn entry(&mut self, token: &[u8], hash: u64, make: impl Fn() -> Arc<Node<V>>) -> &mut Arc<Node<V>> {
         let branch = self.0.get_or_insert_with(|| {
             Arc::new(Branch {
                 bitmap: 0,
@@ -102,7 +102,7 @@ impl<V: Clone> Children<V> {
 }
 
 impl<V> Branch<V> {
-    fn place(&self, bit: u32) -> usize {
+    fn slot_index(&self, bit: u32) -> usize {
         (self.bitmap & (bit - 1)).count_ones() as usize
     }
 
@@ -111,14 +111,14 @@ impl<V> Branch<V> {
             match slot {
                 Slot::Leaf(node) => visit(node),
                 Slot::Branch(next) => next.for_each(visit),
-                Slot::Equal(nodes) => nodes.iter().for_each(|node| visit(node)),
+                Slot::Collision(nodes) => nodes.iter().for_each(|node| visit(node)),
             }
         }
     }
 
     fn slot(&self, hash: u64, shift: u32) -> Option<&Slot<V>> {
         let bit = bit(hash, shift);
-        (self.bitmap & bit != 0).then(|| &self.slots[self.place(bit)])
+        (self.bitmap & bit != 0).then(|| &self.slots[self.slot_index(bit)])
     }
 }
 
@@ -132,18 +132,18 @@ impl<V: Clone> Branch<V> {
     ) -> &'a mut Arc<Node<V>> {
         let this = Arc::make_mut(this);
         let bit = bit(hash, shift);
-        let place = this.place(bit);
+        let index = this.slot_index(bit);
         if this.bitmap & bit == 0 {
             this.bitmap |= bit;
             this.slots.reserve_exact(1);
-            this.slots.insert(place, Slot::Leaf(make()));
+            this.slots.insert(index, Slot::Leaf(make()));
         } else {
-            this.slots[place].make_room(token, hash, shift);
+            this.slots[index].make_room(token, hash, shift);
         }
-        match &mut this.slots[place] {
+        match &mut this.slots[index] {
             Slot::Leaf(node) => node,
             Slot::Branch(next) => Self::node(next, token, hash, shift + BITS, make),
-            Slot::Equal(nodes) => {
+            Slot::Collision(nodes) => {
                 let at = nodes
                     .iter()
                     .position(|node| *node.token == *token)
@@ -163,17 +163,17 @@ impl<V: Clone> Branch<V> {
             return false;
         }
         let this = Arc::make_mut(this);
-        let place = this.place(bit);
-        let emptied = match &mut this.slots[place] {
+        let index = this.slot_index(bit);
+        let emptied = match &mut this.slots[index] {
             Slot::Leaf(node) => *node.token == *token,
             Slot::Branch(next) => Self::remove(next, token, hash, shift + BITS),
-            Slot::Equal(nodes) => {
+            Slot::Collision(nodes) => {
                 nodes.retain(|node| *node.token != *token);
                 nodes.is_empty()
             }
         };
         if emptied {
-            this.slots.remove(place);
+            this.slots.remove(index);
             this.bitmap &= !bit;
         }
         this.slots.is_empty()
@@ -190,7 +190,7 @@ impl<V> Slot<V> {
         }
         let other = Arc::clone(other);
         *self = if shift >= MAX_SHIFT || other.hash == hash {
-            Slot::Equal(vec![other])
+            Slot::Collision(vec![other])
         } else {
             let bitmap = bit(other.hash, shift + BITS);
             Slot::Branch(Arc::new(Branch {

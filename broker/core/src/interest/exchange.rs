@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use super::destinations::{WORKERS, is_worker};
 use super::members::Members;
 use super::node::{Interest, NodeInterest, QueueInterest, Shard, set_bit};
-use super::places::{WORKERS, is_worker};
 use super::trie::Trie;
 use super::{SHARDS, shard_of};
 
 /// A node's new interest in one filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Change<'a> {
+pub(crate) struct InterestChange<'a> {
     pub(crate) filter: &'a [u8],
     /// The queue group, or `None` for plain subscriptions.
     pub(crate) queue: Option<&'a [u8]>,
@@ -22,22 +22,22 @@ pub(crate) struct Change<'a> {
 type Entry = (Box<[u8]>, Option<Arc<[u8]>>);
 
 /// Entries of a peer that are removed per acquisition of the write locks.
-const REMOVED_A_TURN: usize = 512;
+const REMOVAL_BATCH: usize = 512;
 
 impl NodeInterest {
     /// Applies changes to a peer's interest. Returns the change in its number of entries.
-    pub(crate) fn set_peer(&self, peer: usize, changes: &[Change<'_>]) -> isize {
-        let mut by_shard: [Vec<&Change<'_>>; SHARDS] = std::array::from_fn(|_| Vec::new());
+    pub(crate) fn set_peer(&self, peer: usize, changes: &[InterestChange<'_>]) -> isize {
+        let mut by_shard: [Vec<&InterestChange<'_>>; SHARDS] = std::array::from_fn(|_| Vec::new());
         for change in changes {
             by_shard[shard_of(change.filter)].push(change);
         }
-        let mut grown = 0;
+        let mut delta = 0;
         for (shard, changes) in self.shards.iter().zip(&by_shard) {
             if !changes.is_empty() {
-                grown += shard.set_peer(peer, changes);
+                delta += shard.set_peer(peer, changes);
             }
         }
-        grown
+        delta
     }
 
     /// Returns this node's interest in a filter: the queue group's member count, or 1 if there are plain subscriptions.
@@ -57,10 +57,10 @@ impl NodeInterest {
 
     /// Visits all of this node's own interest. A concurrent change is either visited, or its author sees everything that the
     /// caller did before this call.
-    pub(crate) fn visit_own(&self, visit: &mut dyn FnMut(Change<'_>)) {
+    pub(crate) fn visit_own(&self, visit: &mut dyn FnMut(InterestChange<'_>)) {
         self.visit_all(&mut |filter, interest| {
             if interest.is_own() {
-                visit(Change {
+                visit(InterestChange {
                     filter,
                     queue: None,
                     count: 1,
@@ -70,20 +70,20 @@ impl NodeInterest {
                 let count = Interest::own_members(queue);
                 if count > 0 {
                     let queue = Some(&*queue.name);
-                    visit(Change { filter, queue, count });
+                    visit(InterestChange { filter, queue, count });
                 }
             }
         });
     }
 
     /// Removes a peer's interest, except the entries that `keep` accepts. Returns the number removed.
-    pub(crate) fn remove_peer(&self, peer: usize, keep: &dyn Fn(&Change<'_>) -> bool) -> usize {
+    pub(crate) fn remove_peer(&self, peer: usize, keep: &dyn Fn(&InterestChange<'_>) -> bool) -> usize {
         let found = self.entries_of(peer, keep);
         // In batches, because subscribers wait for the same locks.
-        for found in found.chunks(REMOVED_A_TURN) {
+        for found in found.chunks(REMOVAL_BATCH) {
             let changes: Vec<_> = found
                 .iter()
-                .map(|(filter, queue)| Change {
+                .map(|(filter, queue)| InterestChange {
                     filter,
                     queue: queue.as_deref(),
                     count: 0,
@@ -95,14 +95,15 @@ impl NodeInterest {
     }
 
     /// Lists a peer's interest, except the entries that `is_left_out` accepts.
-    fn entries_of(&self, peer: usize, is_left_out: &dyn Fn(&Change<'_>) -> bool) -> Vec<Entry> {
+    fn entries_of(&self, peer: usize, is_left_out: &dyn Fn(&InterestChange<'_>) -> bool) -> Vec<Entry> {
         let mut found: Vec<Entry> = Vec::new();
         self.visit_all(&mut |filter, interest| {
             let plain = (interest.plain & (1 << peer) != 0).then_some(None);
             let queues = interest.queues.iter();
-            let queues = queues.filter(|queue| queue.members.iter().any(|(place, _)| *place == peer));
+            let queues =
+                queues.filter(|queue| queue.members.iter().any(|(destination, _)| *destination == peer));
             for queue in plain.into_iter().chain(queues.map(|queue| Some(&queue.name))) {
-                let change = Change {
+                let change = InterestChange {
                     filter,
                     queue: queue.map(|name| &**name),
                     count: 1,
@@ -117,10 +118,10 @@ impl NodeInterest {
 
     fn visit_all(&self, visit: &mut dyn FnMut(&[u8], &Interest)) {
         for shard in &self.shards {
-            let turn = shard.turn();
+            let writer = shard.lock_writer();
             // Clone the root instead of holding the version, so that writers can reuse that version during a long visit.
             let trie = Trie::clone(&shard.trie.load());
-            drop(turn);
+            drop(writer);
             trie.for_each(visit);
         }
     }
@@ -128,25 +129,25 @@ impl NodeInterest {
 
 impl Shard {
     /// Applies all changes in one new trie version, or in none if only member counts change.
-    fn set_peer(&self, peer: usize, changes: &[&Change<'_>]) -> isize {
-        let mut turn = self.turn();
-        let now = self.trie.load();
+    fn set_peer(&self, peer: usize, changes: &[&InterestChange<'_>]) -> isize {
+        let mut writer = self.lock_writer();
+        let current = self.trie.load();
         let mut next: Option<Arc<Trie<Interest>>> = None;
-        let mut grown = 0;
+        let mut delta = 0;
         for change in changes {
-            if !set_count(next.as_deref().unwrap_or(&now), peer, change) {
-                let trie = Arc::make_mut(next.get_or_insert_with(|| self.next(&mut turn)));
-                let census = &mut turn.census;
-                grown += trie.update(change.filter, |interest| {
-                    census.count(interest, |interest| interest.set_peer(peer, change))
+            if !set_count(next.as_deref().unwrap_or(&current), peer, change) {
+                let trie = Arc::make_mut(next.get_or_insert_with(|| self.next_version(&mut writer)));
+                let counts = &mut writer.counts;
+                delta += trie.update(change.filter, |interest| {
+                    counts.track(interest, |interest| interest.set_peer(peer, change))
                 });
             }
         }
-        drop(now);
+        drop(current);
         if let Some(next) = next {
-            self.publish(next, &mut turn, changes.iter().map(|change| change.filter));
+            self.publish(next, &mut writer, changes.iter().map(|change| change.filter));
         }
-        grown
+        delta
     }
 }
 
@@ -158,18 +159,21 @@ impl Interest {
 
     /// Returns a queue group's member count on this node.
     fn own_members(queue: &QueueInterest) -> u32 {
-        let own = queue.members.iter().filter(|(place, _)| is_worker(*place));
+        let own = queue
+            .members
+            .iter()
+            .filter(|(destination, _)| is_worker(*destination));
         own.map(|(_, members)| members.count()).sum()
     }
 
-    fn members(&self, name: &[u8], place: usize) -> Option<&Arc<Members>> {
+    fn members(&self, name: &[u8], destination: usize) -> Option<&Arc<Members>> {
         let queue = self.queues.iter().find(|queue| *queue.name == *name)?;
-        let found = queue.members.iter().find(|(member, _)| *member == place)?;
+        let found = queue.members.iter().find(|(member, _)| *member == destination)?;
         Some(&found.1)
     }
 
     /// Returns the change in the peer's number of entries.
-    fn set_peer(&mut self, peer: usize, change: &Change<'_>) -> isize {
+    fn set_peer(&mut self, peer: usize, change: &InterestChange<'_>) -> isize {
         let wanted = change.count > 0;
         let Some(name) = change.queue else {
             let had = self.plain & (1 << peer) != 0;
@@ -188,7 +192,7 @@ impl Interest {
 }
 
 /// Updates an existing queue group's member count in place, which needs no new version. Returns false for any other change.
-fn set_count(trie: &Trie<Interest>, peer: usize, change: &Change<'_>) -> bool {
+fn set_count(trie: &Trie<Interest>, peer: usize, change: &InterestChange<'_>) -> bool {
     let members = change
         .queue
         .filter(|_| change.count > 0)
@@ -204,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_tells_of_what_appears_and_disappears_as_a_whole() {
+    fn only_node_wide_interest_changes_are_reported() {
         let interest = NodeInterest::default();
         assert!(interest.set_plain(b"a", 0, true));
         assert!(!interest.set_plain(b"a", 1, true));
@@ -222,10 +226,10 @@ mod tests {
     }
 
     #[test]
-    fn all_of_a_peer_goes_at_once_and_nothing_else() {
+    fn removing_a_peer_leaves_other_interest_intact() {
         let interest = NodeInterest::default();
         interest.set_plain(b"a.b", 1, true);
-        let group = |count| Change {
+        let group = |count| InterestChange {
             filter: b"a.*",
             queue: Some(b"g"),
             count,
@@ -257,8 +261,8 @@ mod tests {
         assert!(!interest.has_subscribers(b"c"));
     }
 
-    fn plain(filter: &[u8], count: u32) -> Change<'_> {
-        Change {
+    fn plain(filter: &[u8], count: u32) -> InterestChange<'_> {
+        InterestChange {
             filter,
             queue: None,
             count,

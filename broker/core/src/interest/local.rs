@@ -13,12 +13,12 @@ use crate::subscription::Subscription;
 /// One worker's subscriptions of one account.
 pub struct LocalInterest {
     worker: usize,
-    shards: [(Trie<Here>, u64); SHARDS],
+    shards: [(Trie<FilterSubscriptions>, u64); SHARDS],
 }
 
 /// The subscriptions on one filter.
 #[derive(Clone, Default)]
-struct Here {
+struct FilterSubscriptions {
     plain: Vec<Rc<Subscription>>,
     queues: Vec<Queue>,
 }
@@ -31,7 +31,7 @@ struct Queue {
     count: Arc<Members>,
 }
 
-impl Value for Here {
+impl Value for FilterSubscriptions {
     fn is_empty(&self) -> bool {
         self.plain.is_empty() && self.queues.is_empty()
     }
@@ -46,7 +46,7 @@ pub struct LocalMatch {
     pub plain: Vec<Rc<Subscription>>,
     pub queues: Vec<GroupMatch>,
     /// Number of leading subject tokens that determined the result; see [`Trie::visit`].
-    pub decisive: usize,
+    pub significant_tokens: usize,
 }
 
 impl LocalInterest {
@@ -69,14 +69,14 @@ impl LocalInterest {
         let (trie, generation) = &mut self.shards[shard_of(filter)];
         *generation += 1;
         let worker = self.worker;
-        trie.update(filter, |here| match subscription.queue() {
+        trie.update(filter, |entry| match subscription.queue() {
             None => {
-                if here.plain.is_empty() {
+                if entry.plain.is_empty() {
                     account.set_plain(filter, worker, true);
                 }
-                put(&mut here.plain, subscription);
+                put(&mut entry.plain, subscription);
             }
-            Some(name) => match here.queues.iter_mut().find(|queue| *queue.name == *name) {
+            Some(name) => match entry.queues.iter_mut().find(|queue| *queue.name == *name) {
                 Some(queue) => {
                     put(&mut queue.members, subscription);
                     queue.count.add();
@@ -87,7 +87,7 @@ impl LocalInterest {
                     let count = account.add_queue(filter, &name, worker);
                     let mut members = Vec::with_capacity(1);
                     put(&mut members, subscription);
-                    here.queues.push(Queue { name, members, count });
+                    entry.queues.push(Queue { name, members, count });
                 }
             },
         });
@@ -99,22 +99,22 @@ impl LocalInterest {
         let (trie, generation) = &mut self.shards[shard_of(filter)];
         *generation += 1;
         let worker = self.worker;
-        trie.update(filter, |here| match subscription.queue() {
+        trie.update(filter, |entry| match subscription.queue() {
             None => {
-                if take(&mut here.plain, subscription) && here.plain.is_empty() {
+                if take(&mut entry.plain, subscription) && entry.plain.is_empty() {
                     account.set_plain(filter, worker, false);
                 }
             }
             Some(name) => {
-                let Some(at) = here.queues.iter().position(|queue| *queue.name == *name) else {
+                let Some(at) = entry.queues.iter().position(|queue| *queue.name == *name) else {
                     return;
                 };
-                let queue = &mut here.queues[at];
+                let queue = &mut entry.queues[at];
                 if take(&mut queue.members, subscription) {
                     queue.count.remove();
                 }
                 if queue.members.is_empty() {
-                    let queue = here.queues.swap_remove(at);
+                    let queue = entry.queues.swap_remove(at);
                     account.remove_queue(filter, name, worker, &queue.count);
                 } else {
                     account.members_changed(filter, name, &queue.count);
@@ -124,17 +124,17 @@ impl LocalInterest {
     }
 
     /// Returns the number of queue groups on `filter`, or 0 if `name` is already one of them.
-    pub fn groups_beside(&self, filter: &[u8], name: &[u8]) -> usize {
-        let Some(here) = self.shards[shard_of(filter)].0.get(filter) else {
+    pub fn other_group_count(&self, filter: &[u8], name: &[u8]) -> usize {
+        let Some(entry) = self.shards[shard_of(filter)].0.get(filter) else {
             return 0;
         };
-        let known = here.queues.iter().any(|queue| *queue.name == *name);
-        if known { 0 } else { here.queues.len() }
+        let known = entry.queues.iter().any(|queue| *queue.name == *name);
+        if known { 0 } else { entry.queues.len() }
     }
 
     /// Visits the plain subscriptions that match `subject`.
     pub(crate) fn visit_plain<'t>(&'t self, subject: &[u8], mut visit: impl FnMut(&'t Rc<Subscription>)) {
-        let mut visit = |here: &'t Here| here.plain.iter().for_each(&mut visit);
+        let mut visit = |entry: &'t FilterSubscriptions| entry.plain.iter().for_each(&mut visit);
         let shard = shard_of(subject);
         self.shards[shard].0.visit(subject, &mut visit);
         if shard != WILDCARD_SHARD && !is_internal(subject) {
@@ -145,9 +145,9 @@ impl LocalInterest {
     /// Returns all subscriptions that match `subject`.
     pub fn matches(&self, subject: &[u8]) -> LocalMatch {
         let mut found = LocalMatch::default();
-        let mut collect = |here: &Here| {
-            found.plain.extend(here.plain.iter().cloned());
-            for queue in &here.queues {
+        let mut collect = |entry: &FilterSubscriptions| {
+            found.plain.extend(entry.plain.iter().cloned());
+            for queue in &entry.queues {
                 match found.queues.iter_mut().find(|(name, _)| *name == queue.name) {
                     Some((_, members)) => members.extend(queue.members.iter().cloned()),
                     None => found
@@ -157,11 +157,12 @@ impl LocalInterest {
             }
         };
         let shard = shard_of(subject);
-        let mut decisive = self.shards[shard].0.visit(subject, &mut collect);
+        let mut significant_tokens = self.shards[shard].0.visit(subject, &mut collect);
         if shard != WILDCARD_SHARD && !is_internal(subject) {
-            decisive = decisive.max(self.shards[WILDCARD_SHARD].0.visit(subject, &mut collect));
+            significant_tokens =
+                significant_tokens.max(self.shards[WILDCARD_SHARD].0.visit(subject, &mut collect));
         }
-        found.decisive = decisive;
+        found.significant_tokens = significant_tokens;
         found
     }
 }
@@ -169,21 +170,21 @@ impl LocalInterest {
 /// Appends a subscription and records its index, for removal in constant time: a client may close with 100,000 subscriptions to
 /// one filter.
 fn put(subscriptions: &mut Vec<Rc<Subscription>>, subscription: &Rc<Subscription>) {
-    subscription.set_place(subscriptions.len());
+    subscription.set_list_index(subscriptions.len());
     subscriptions.push(Rc::clone(subscription));
 }
 
 fn take(subscriptions: &mut Vec<Rc<Subscription>>, subscription: &Rc<Subscription>) -> bool {
-    let place = subscription.place();
+    let index = subscription.list_index();
     if !subscriptions
-        .get(place)
-        .is_some_and(|have| Rc::ptr_eq(have, subscription))
+        .get(index)
+        .is_some_and(|stored| Rc::ptr_eq(stored, subscription))
     {
         return false;
     }
-    subscriptions.swap_remove(place);
-    if let Some(moved) = subscriptions.get(place) {
-        moved.set_place(place);
+    subscriptions.swap_remove(index);
+    if let Some(moved) = subscriptions.get(index) {
+        moved.set_list_index(index);
     }
     true
 }

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use super::places::Places;
+use super::destinations::Destinations;
 
 /// The member count of one queue group on one filter, on one worker or peer.
 #[derive(Default)]
 pub struct Members {
     count: AtomicU32,
     /// Peers that already have a change notification queued, and so need no further one.
-    told: AtomicU64,
+    notified: AtomicU64,
 }
 
 impl Members {
     pub(super) fn new(count: u32) -> Arc<Self> {
         Arc::new(Self {
             count: AtomicU32::new(count),
-            told: AtomicU64::new(0),
+            notified: AtomicU64::new(0),
         })
     }
 
@@ -39,13 +39,13 @@ impl Members {
     }
 
     /// Marks `peers` as notified of a change, and returns those that were not already.
-    pub(crate) fn to_tell(&self, peers: Places) -> Places {
-        peers & !self.told.fetch_or(peers, Ordering::AcqRel)
+    pub(crate) fn mark_notified(&self, peers: Destinations) -> Destinations {
+        peers & !self.notified.fetch_or(peers, Ordering::AcqRel)
     }
 
     /// Records that a peer's notification was dequeued. A count read after this reflects all earlier changes, and later ones
     /// notify again.
-    pub(crate) fn is_telling(&self, peer: Places) {
-        self.told.fetch_and(!peer, Ordering::AcqRel);
+    pub(crate) fn clear_notified(&self, peer: Destinations) {
+        self.notified.fetch_and(!peer, Ordering::AcqRel);
     }
 }

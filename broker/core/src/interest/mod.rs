@@ -5,18 +5,18 @@
 //! churn in one shard (mostly inboxes) leaves the cached routes of others valid.
 
 mod children;
+pub(crate) mod destinations;
 mod exchange;
 mod local;
 mod members;
 mod node;
-pub(crate) mod places;
 mod trie;
 
-pub(crate) use exchange::Change;
+pub use destinations::{Destinations, MAX_PEERS, MAX_WORKERS};
+pub(crate) use exchange::InterestChange;
 pub use local::{LocalInterest, LocalMatch};
 pub use members::Members;
 pub use node::{Interest, NodeInterest, QueueInterest};
-pub use places::{MAX_PEERS, MAX_WORKERS, Places};
 pub use trie::{Trie, Value};
 
 /// The shard of filters that start with a wildcard, which can match any subject.

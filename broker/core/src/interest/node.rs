@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::destinations::{self, Destinations};
 use super::members::Members;
-use super::places::{self, Places};
 use super::trie::{Trie, Value};
 use super::{SHARDS, WILDCARD_SHARD, shard_of};
 use crate::subject::is_internal;
@@ -17,7 +17,7 @@ use crate::tap::TapInterest;
 #[derive(Clone, Default)]
 pub struct Interest {
     /// Workers with a plain subscription, and peers with one on any of their workers.
-    pub plain: Places,
+    pub plain: Destinations,
     pub queues: Vec<QueueInterest>,
     pub taps: Vec<TapInterest>,
 }
@@ -50,28 +50,28 @@ pub(super) struct Shard {
     shared: AtomicUsize,
     /// Incremented for each new version of the trie, after that is readable.
     generation: AtomicU64,
-    writer: Mutex<Spare>,
+    writer: Mutex<ShardWriter>,
 }
 
 /// A shard's writer state, with the previous trie version. That version is updated in place to become the next one, unless
 /// readers still hold it. Path copying instead would touch about a hundred nodes per change with a million filters.
 #[derive(Default)]
-pub(super) struct Spare {
+pub(super) struct ShardWriter {
     trie: Option<Arc<Trie<Interest>>>,
     /// The filters at which `trie` differs from the published version.
-    behind: Vec<Box<[u8]>>,
-    pub(super) census: Census,
+    stale_filters: Vec<Box<[u8]>>,
+    pub(super) counts: FilterCounts,
 }
 
 /// Counts of a shard's filters.
-pub(super) struct Census {
+pub(super) struct FilterCounts {
     /// Filters with plain subscriptions, by worker or peer.
     plain: [u32; u64::BITS as usize],
     /// Filters with queue groups or taps.
     shared: usize,
 }
 
-impl Default for Census {
+impl Default for FilterCounts {
     fn default() -> Self {
         Self {
             plain: [0; u64::BITS as usize],
@@ -80,15 +80,15 @@ impl Default for Census {
     }
 }
 
-impl Census {
+impl FilterCounts {
     /// Applies a change to one filter's interest, and updates the counts.
-    pub(super) fn count<R>(&mut self, interest: &mut Interest, change: impl FnOnce(&mut Interest) -> R) -> R {
+    pub(super) fn track<R>(&mut self, interest: &mut Interest, change: impl FnOnce(&mut Interest) -> R) -> R {
         let before = (interest.plain, interest.is_shared());
         let result = change(interest);
-        for place in places::each(before.0 ^ interest.plain) {
-            match interest.plain & (1 << place) {
-                0 => self.plain[place] -= 1,
-                _ => self.plain[place] += 1,
+        for destination in destinations::each(before.0 ^ interest.plain) {
+            match interest.plain & (1 << destination) {
+                0 => self.plain[destination] -= 1,
+                _ => self.plain[destination] += 1,
             }
         }
         self.shared += usize::from(interest.is_shared());
@@ -96,9 +96,11 @@ impl Census {
         result
     }
 
-    fn places(&self) -> Places {
+    fn destinations(&self) -> Destinations {
         let counts = self.plain.iter().enumerate();
-        counts.fold(0, |all, (place, &count)| all | (Places::from(count > 0) << place))
+        counts.fold(0, |all, (destination, &count)| {
+            all | (Destinations::from(count > 0) << destination)
+        })
     }
 }
 
@@ -114,25 +116,25 @@ impl NodeInterest {
     /// Returns the generations of `shard` and the wildcard shard. A cached route stays valid while both are unchanged.
     #[inline]
     pub fn generations(&self, shard: usize) -> (u64, u64) {
-        let of = |shard: usize| self.shards[shard].generation.load(Ordering::Acquire);
-        (of(shard), of(WILDCARD_SHARD))
+        let of_shard = |shard: usize| self.shards[shard].generation.load(Ordering::Acquire);
+        (of_shard(shard), of_shard(WILDCARD_SHARD))
     }
 
     /// Visits the interest of every matching filter. Returns the number of significant tokens, as [`Trie::visit`] does.
     pub fn visit(&self, subject: &[u8], mut visit: impl FnMut(&Interest)) -> usize {
         let shard = shard_of(subject);
-        let decisive = self.shards[shard].trie.load().visit(subject, &mut visit);
+        let significant_tokens = self.shards[shard].trie.load().visit(subject, &mut visit);
         if shard == WILDCARD_SHARD || is_internal(subject) {
-            return decisive;
+            return significant_tokens;
         }
         let wild = self.shards[WILDCARD_SHARD].trie.load().visit(subject, &mut visit);
-        decisive.max(wild)
+        significant_tokens.max(wild)
     }
 
     /// Whether subjects of the form `parent.x` can match different filters, depending on `x`.
-    pub(crate) fn tells_apart(&self, parent: &[u8]) -> bool {
-        let of = |shard: usize| self.shards[shard].trie.load().tells_apart(parent);
-        of(shard_of(parent)) || of(WILDCARD_SHARD)
+    pub(crate) fn distinguishes_children(&self, parent: &[u8]) -> bool {
+        let of_shard = |shard: usize| self.shards[shard].trie.load().distinguishes_children(parent);
+        of_shard(shard_of(parent)) || of_shard(WILDCARD_SHARD)
     }
 
     /// Like [`NodeInterest::visit`], for a worker that knows its own plain subscriptions. Skips shards that hold nothing else.
@@ -143,11 +145,11 @@ impl NodeInterest {
         mut visit: impl FnMut(&Interest),
     ) -> usize {
         let shard = shard_of(subject);
-        let decisive = self.shards[shard].visit_others(worker, subject, &mut visit);
+        let significant_tokens = self.shards[shard].visit_others(worker, subject, &mut visit);
         if shard == WILDCARD_SHARD || is_internal(subject) {
-            return decisive;
+            return significant_tokens;
         }
-        decisive.max(self.shards[WILDCARD_SHARD].visit_others(worker, subject, &mut visit))
+        significant_tokens.max(self.shards[WILDCARD_SHARD].visit_others(worker, subject, &mut visit))
     }
 
     /// Records that a worker gained its first plain subscription to `filter`, or lost its last. Returns whether the node's
@@ -209,11 +211,11 @@ impl NodeInterest {
 
     fn update<R>(&self, filter: &[u8], change: impl FnOnce(&mut Interest) -> R) -> R {
         let shard = &self.shards[shard_of(filter)];
-        let mut turn = shard.turn();
-        let mut next = shard.next(&mut turn);
-        let census = &mut turn.census;
-        let result = Arc::make_mut(&mut next).update(filter, |interest| census.count(interest, change));
-        shard.publish(next, &mut turn, [filter]);
+        let mut writer = shard.lock_writer();
+        let mut next = shard.next_version(&mut writer);
+        let counts = &mut writer.counts;
+        let result = Arc::make_mut(&mut next).update(filter, |interest| counts.track(interest, change));
+        shard.publish(next, &mut writer, [filter]);
         result
     }
 
@@ -236,19 +238,19 @@ impl Shard {
         }
     }
 
-    pub(super) fn turn(&self) -> MutexGuard<'_, Spare> {
+    pub(super) fn lock_writer(&self) -> MutexGuard<'_, ShardWriter> {
         // A writer that panicked left the published trie intact, and had already taken the spare one.
         self.writer.lock()
     }
 
     /// Returns a writable version that equals the published one.
-    pub(super) fn next(&self, spare: &mut Spare) -> Arc<Trie<Interest>> {
-        let now = self.trie.load();
-        let mut next = spare.trie.take().unwrap_or_else(|| Arc::clone(&now));
+    pub(super) fn next_version(&self, writer: &mut ShardWriter) -> Arc<Trie<Interest>> {
+        let current = self.trie.load();
+        let mut next = writer.trie.take().unwrap_or_else(|| Arc::clone(&current));
         // Copies if a reader still holds this version.
         let trie = Arc::make_mut(&mut next);
-        for filter in spare.behind.drain(..) {
-            trie.take_over(&filter, &now);
+        for filter in writer.stale_filters.drain(..) {
+            trie.copy_from_newer(&filter, &current);
         }
         next
     }
@@ -257,13 +259,13 @@ impl Shard {
     pub(super) fn publish<'f>(
         &self,
         next: Arc<Trie<Interest>>,
-        spare: &mut Spare,
+        writer: &mut ShardWriter,
         changed: impl IntoIterator<Item = &'f [u8]>,
     ) {
-        spare.trie = Some(self.trie.swap(next));
-        spare.behind.extend(changed.into_iter().map(Box::from));
-        self.plain.store(spare.census.places(), Ordering::Release);
-        self.shared.store(spare.census.shared, Ordering::Release);
+        writer.trie = Some(self.trie.swap(next));
+        writer.stale_filters.extend(changed.into_iter().map(Box::from));
+        self.plain.store(writer.counts.destinations(), Ordering::Release);
+        self.shared.store(writer.counts.shared, Ordering::Release);
         self.generation.fetch_add(1, Ordering::Release);
     }
 }
@@ -274,7 +276,7 @@ impl Interest {
         !self.queues.is_empty() || !self.taps.is_empty()
     }
 
-    pub(super) fn add_members(&mut self, name: &Arc<[u8]>, place: usize, members: Arc<Members>) {
+    pub(super) fn add_members(&mut self, name: &Arc<[u8]>, destination: usize, members: Arc<Members>) {
         let at = self
             .queues
             .iter()
@@ -286,22 +288,22 @@ impl Interest {
                 });
                 self.queues.len() - 1
             });
-        self.queues[at].members.push((place, members));
+        self.queues[at].members.push((destination, members));
     }
 
-    pub(super) fn remove_members(&mut self, name: &[u8], place: usize) {
+    pub(super) fn remove_members(&mut self, name: &[u8], destination: usize) {
         for queue in self.queues.iter_mut().filter(|queue| *queue.name == *name) {
-            queue.members.retain(|(member, _)| *member != place);
+            queue.members.retain(|(member, _)| *member != destination);
         }
         self.queues.retain(|queue| !queue.members.is_empty());
     }
 }
 
-pub(super) fn set_bit(places: &mut Places, place: usize, wanted: bool) {
+pub(super) fn set_bit(destinations: &mut Destinations, destination: usize, wanted: bool) {
     if wanted {
-        *places |= 1 << place;
+        *destinations |= 1 << destination;
     } else {
-        *places &= !(1 << place);
+        *destinations &= !(1 << destination);
     }
 }
 
@@ -322,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_and_queues_come_and_go() {
+    fn plain_and_queue_interest_is_added_and_removed() {
         let interest = NodeInterest::default();
         let name: Arc<[u8]> = Arc::from(&b"q"[..]);
         interest.set_plain(b"a.*", 3, true);
@@ -347,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn who_subscribes_to_everything_names_nothing() {
+    fn leading_wildcards_are_not_named_interest() {
         let interest = NodeInterest::default();
         for filter in [&b">"[..], b"*.b"] {
             interest.set_plain(filter, 0, true);

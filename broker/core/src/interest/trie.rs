@@ -27,8 +27,8 @@ pub(super) struct Node<V> {
     pub(super) hash: u64,
     children: Children<V>,
     star: Option<Arc<Node<V>>>,
-    here: Option<Arc<V>>,
-    below: Option<Arc<V>>,
+    exact: Option<Arc<V>>,
+    full_wildcard: Option<Arc<V>>,
 }
 
 impl<V> Node<V> {
@@ -38,13 +38,16 @@ impl<V> Node<V> {
             hash,
             children: Children::new(),
             star: None,
-            here: None,
-            below: None,
+            exact: None,
+            full_wildcard: None,
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.here.is_none() && self.below.is_none() && self.star.is_none() && self.children.is_empty()
+        self.exact.is_none()
+            && self.full_wildcard.is_none()
+            && self.star.is_none()
+            && self.children.is_empty()
     }
 }
 
@@ -65,9 +68,9 @@ impl<V: Value> Trie<V> {
     }
 
     /// Copies the value of `filter` from a newer version, sharing the last node of its path with that version.
-    pub(super) fn take_over(&mut self, filter: &[u8], newer: &Self) {
+    pub(super) fn copy_from_newer(&mut self, filter: &[u8], newer: &Self) {
         let mut tokens = subject::tokens(filter).peekable();
-        take_over(Arc::make_mut(&mut self.root), &newer.root, &mut tokens);
+        copy_from_newer(Arc::make_mut(&mut self.root), &newer.root, &mut tokens);
     }
 
     /// Visits the value of every filter that matches `subject`. Returns the number of significant tokens: all subjects that
@@ -77,8 +80,8 @@ impl<V: Value> Trie<V> {
     }
 
     /// Whether subjects of the form `parent.x` can match different filters, depending on `x`.
-    pub(super) fn tells_apart(&self, parent: &[u8]) -> bool {
-        names_next(&self.root, subject::tokens(parent))
+    pub(super) fn distinguishes_children(&self, parent: &[u8]) -> bool {
+        has_literal_child(&self.root, subject::tokens(parent))
     }
 
     /// Visits every filter and its value, in no particular order.
@@ -92,12 +95,12 @@ impl<V: Value> Trie<V> {
         let mut tokens = subject::tokens(filter).peekable();
         while let Some(token) = tokens.next() {
             node = match token {
-                b">" if tokens.peek().is_none() => return node.below.as_deref(),
+                b">" if tokens.peek().is_none() => return node.full_wildcard.as_deref(),
                 b"*" => node.star.as_deref()?,
                 _ => node.children.get(token)?,
             };
         }
-        node.here.as_deref()
+        node.exact.as_deref()
     }
 }
 
@@ -107,10 +110,10 @@ fn update<'a, V: Value, R>(
     change: impl FnOnce(&mut V) -> R,
 ) -> R {
     let Some(token) = tokens.next() else {
-        return update_value(&mut node.here, change);
+        return update_value(&mut node.exact, change);
     };
     match token {
-        b">" if tokens.peek().is_none() => update_value(&mut node.below, change),
+        b">" if tokens.peek().is_none() => update_value(&mut node.full_wildcard, change),
         b"*" => {
             let star = node.star.get_or_insert_with(|| Arc::new(Node::new(b"*", 0)));
             let result = update(Arc::make_mut(star), tokens, change);
@@ -130,7 +133,7 @@ fn update<'a, V: Value, R>(
     }
 }
 
-fn take_over<'a, V: Value>(
+fn copy_from_newer<'a, V: Value>(
     node: &mut Node<V>,
     newer: &Node<V>,
     tokens: &mut std::iter::Peekable<impl Iterator<Item = &'a [u8]>>,
@@ -138,24 +141,24 @@ fn take_over<'a, V: Value>(
     let Some(token) = tokens.next() else { return };
     let is_last = tokens.peek().is_none();
     match token {
-        b">" if is_last => node.below.clone_from(&newer.below),
+        b">" if is_last => node.full_wildcard.clone_from(&newer.full_wildcard),
         b"*" => match (&mut node.star, &newer.star) {
-            (Some(star), Some(newer)) if !is_last => take_over(Arc::make_mut(star), newer, tokens),
+            (Some(star), Some(newer)) if !is_last => copy_from_newer(Arc::make_mut(star), newer, tokens),
             (star, newer) => star.clone_from(newer),
         },
         _ => match newer.children.get(token) {
             None => node.children.remove(token),
             Some(newer) if is_last || node.children.get(token).is_none() => node.children.put(newer),
-            Some(newer) => take_over(node.children.get_or_insert(token), newer, tokens),
+            Some(newer) => copy_from_newer(node.children.get_or_insert(token), newer, tokens),
         },
     }
 }
 
-fn update_value<V: Value, R>(place: &mut Option<Arc<V>>, change: impl FnOnce(&mut V) -> R) -> R {
-    let value = Arc::make_mut(place.get_or_insert_default());
+fn update_value<V: Value, R>(slot: &mut Option<Arc<V>>, change: impl FnOnce(&mut V) -> R) -> R {
+    let value = Arc::make_mut(slot.get_or_insert_default());
     let result = change(value);
     if value.is_empty() {
-        *place = None;
+        *slot = None;
     }
     result
 }
@@ -169,10 +172,10 @@ fn each_node<'t, V: Value>(node: &'t Node<V>, path: &mut Vec<u8>, visit: &mut dy
         }
         path.extend_from_slice(token);
     };
-    if let Some(value) = &node.here {
+    if let Some(value) = &node.exact {
         visit(path, value);
     }
-    if let Some(value) = &node.below {
+    if let Some(value) = &node.full_wildcard {
         descend(path, b">");
         visit(path, value);
         path.truncate(len);
@@ -195,35 +198,38 @@ fn visit_node<'t, 'a, V: Value>(
     visit: &mut impl FnMut(&'t V),
 ) -> usize {
     let Some(token) = tokens.next() else {
-        if let Some(value) = &node.here {
+        if let Some(value) = &node.exact {
             visit(value);
         }
         return depth;
     };
-    if let Some(value) = &node.below {
+    if let Some(value) = &node.full_wildcard {
         visit(value);
     }
     if node.star.is_none() && node.children.is_empty() {
         return depth;
     }
-    let mut decisive = depth + 1;
+    let mut significant_tokens = depth + 1;
     if let Some(child) = node.children.get(token) {
-        decisive = decisive.max(visit_node(child, tokens.clone(), depth + 1, visit));
+        significant_tokens = significant_tokens.max(visit_node(child, tokens.clone(), depth + 1, visit));
     }
     if let Some(star) = &node.star {
-        decisive = decisive.max(visit_node(star, tokens, depth + 1, visit));
+        significant_tokens = significant_tokens.max(visit_node(star, tokens, depth + 1, visit));
     }
-    decisive
+    significant_tokens
 }
 
 /// Whether any filter that matches these tokens continues with a literal token.
-fn names_next<'a, V>(node: &Node<V>, mut tokens: impl Iterator<Item = &'a [u8]> + Clone) -> bool {
+fn has_literal_child<'a, V>(node: &Node<V>, mut tokens: impl Iterator<Item = &'a [u8]> + Clone) -> bool {
     let Some(token) = tokens.next() else {
         return !node.children.is_empty();
     };
     let child = node.children.get(token);
-    child.is_some_and(|child| names_next(child, tokens.clone()))
-        || node.star.as_ref().is_some_and(|star| names_next(star, tokens))
+    child.is_some_and(|child| has_literal_child(child, tokens.clone()))
+        || node
+            .star
+            .as_ref()
+            .is_some_and(|star| has_literal_child(star, tokens))
 }
 
 #[cfg(test)]
@@ -298,7 +304,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn two_versions_that_take_turns_hold_the_same(
+        fn alternating_versions_stay_equal(
             steps in proptest::collection::vec((filter(), 0u32..3, any::<bool>(), any::<bool>()), 0..60),
         ) {
             let (mut now, mut next) = (Trie::default(), Trie::default());
@@ -307,7 +313,7 @@ mod tests {
                 if shares {
                     next = Trie::clone(&now);
                 } else if let Some(filter) = behind.take() {
-                    next.take_over(filter.as_bytes(), &now);
+                    next.copy_from_newer(filter.as_bytes(), &now);
                 }
                 let before = listed(&now);
                 next.update(filter.as_bytes(), |ids: &mut Ids| {
@@ -353,14 +359,14 @@ mod tests {
                     .map(|(_, id)| *id).collect();
                 expected.sort_unstable();
                 prop_assert_eq!(matches(&trie, &subject), expected.clone());
-                if !trie.tells_apart(subject.as_bytes()) {
+                if !trie.distinguishes_children(subject.as_bytes()) {
                     let of = |last| matches(&trie, &format!("{subject}.{last}"));
                     prop_assert!(["a", "b", "c"].into_iter().all(|last| of(last) == of("zz")));
                 }
-                let decisive = trie.visit(subject.as_bytes(), &mut |_| {});
+                let significant_tokens = trie.visit(subject.as_bytes(), &mut |_| {});
                 let tokens: Vec<&str> = subject.split('.').collect();
-                if decisive < tokens.len() {
-                    let first = tokens[..decisive].join(".");
+                if significant_tokens < tokens.len() {
+                    let first = tokens[..significant_tokens].join(".");
                     for rest in ["a", "zz", "b.c.zz.a"] {
                         let other = [&first, rest].into_iter().filter(|part| !part.is_empty());
                         let other = other.map(ToString::to_string).collect::<Vec<_>>().join(".");

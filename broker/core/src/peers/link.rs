@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
-use super::arrival::Arrival;
-use super::message::{PeerMessage, PeerOrigin, PeerRun, PeerTraffic, Wanted};
-use super::seat::{Item, Seat};
+use super::inbound::InboundBatch;
+use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun, PeerTraffic};
+use super::slot::{PeerItem, PeerSlot};
 use crate::account::{Account, AccountId};
-use crate::interest::{Change, Places};
+use crate::interest::{Destinations, InterestChange};
 use crate::message::{Batch, Origin};
 use crate::node::Node;
 
@@ -18,13 +18,17 @@ use crate::node::Node;
 /// ([`Peer::inbound_batch`]).
 pub struct Peer {
     pub(super) node: Arc<Node>,
-    pub(super) place: usize,
+    pub(super) destination: usize,
     id: u64,
 }
 
 impl Peer {
-    pub(super) fn new(node: Arc<Node>, place: usize, id: u64) -> Self {
-        Self { node, place, id }
+    pub(super) fn new(node: Arc<Node>, destination: usize, id: u64) -> Self {
+        Self {
+            node,
+            destination,
+            id,
+        }
     }
 
     /// Returns the peer's node ID.
@@ -32,38 +36,38 @@ impl Peer {
         self.id
     }
 
-    pub(super) fn seat(&self) -> &Seat {
-        self.node.peers.seat(self.place)
+    pub(super) fn slot(&self) -> &PeerSlot {
+        self.node.peers.slot(self.destination)
     }
 
     /// Starts queueing for the peer. The link must send the full interest ([`Peer::visit_own`]) before it drains the queue,
     /// which collects the changes made meanwhile. Reopening keeps the queue, unless interest changes were dropped.
     pub fn open(&self) {
-        if self.is_lost() {
+        if self.needs_resync() {
             self.close();
         }
-        let bit: Places = 1 << self.place;
+        let bit: Destinations = 1 << self.destination;
         self.node.peers.up.fetch_or(bit, Ordering::AcqRel);
         self.node.peers.links_opened.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Stops queueing for the peer, and drops the queue's contents.
     pub fn close(&self) {
-        let bit: Places = 1 << self.place;
+        let bit: Destinations = 1 << self.destination;
         self.node.peers.up.fetch_and(!bit, Ordering::AcqRel);
-        self.seat().clear(self.place);
+        self.slot().clear(self.destination);
     }
 
     /// Whether interest changes were dropped, so that the link must reopen and resend the full interest.
-    pub fn is_lost(&self) -> bool {
-        self.seat().is_lost()
+    pub fn needs_resync(&self) -> bool {
+        self.slot().needs_resync()
     }
 
     /// Visits all of this node's interest. It works on a snapshot of one shard at a time, so subscribers are not blocked.
-    pub fn visit_own(&self, visit: &mut dyn FnMut(&Wanted<'_>)) {
-        for account in self.node.accounts.all_settled().iter() {
-            account.interest.visit_own(&mut |change: Change<'_>| {
-                visit(&Wanted {
+    pub fn visit_own(&self, visit: &mut dyn FnMut(&PeerInterest<'_>)) {
+        for account in self.node.accounts.all_synchronized().iter() {
+            account.interest.visit_own(&mut |change: InterestChange<'_>| {
+                visit(&PeerInterest {
                     account: &account.name,
                     filter: change.filter,
                     queue: change.queue,
@@ -75,58 +79,58 @@ impl Peer {
 
     /// Polls for the next queued item, and passes its zero or more messages to `take`.
     pub fn poll_take(&self, cx: &mut Context<'_>, take: &mut dyn FnMut(&PeerMessage<'_>)) -> Poll<()> {
-        self.seat().queue.poll_recv(cx).map(|item| self.hand(&item, take))
+        self.slot().queue.poll_recv(cx).map(|item| self.emit(&item, take))
     }
 
     /// Like [`poll_take`](Self::poll_take), but returns false if the queue is empty.
     pub fn take(&self, take: &mut dyn FnMut(&PeerMessage<'_>)) -> bool {
-        let item = self.seat().queue.try_recv();
-        item.inspect(|item| self.hand(item, take)).is_some()
+        let item = self.slot().queue.try_recv();
+        item.inspect(|item| self.emit(item, take)).is_some()
     }
 
     /// Starts a batch of messages received from the peer.
-    pub fn arrival(&self) -> Arrival<'_> {
-        Arrival::new(self)
+    pub fn inbound_batch(&self) -> InboundBatch<'_> {
+        InboundBatch::new(self)
     }
 
     /// Removes all of the peer's interest.
-    pub fn forget_wanted(&self) {
-        self.retain_wanted(&|_| false);
+    pub fn clear_interest(&self) {
+        self.retain_interest(&|_| false);
     }
 
     /// Removes the peer's interest, except the entries that `keep` accepts. Their counts are not meaningful.
-    pub fn retain_wanted(&self, keep: &dyn Fn(&Wanted<'_>) -> bool) {
-        if self.traffic().wanted == 0 {
+    pub fn retain_interest(&self, keep: &dyn Fn(&PeerInterest<'_>) -> bool) {
+        if self.traffic().interest_entries == 0 {
             // Avoid scanning all filters of this node.
             return;
         }
-        for account in self.node.accounts.all_settled().iter() {
-            let removed = account.interest.remove_peer(self.place, &|change| {
-                keep(&Wanted {
+        for account in self.node.accounts.all_synchronized().iter() {
+            let removed = account.interest.remove_peer(self.destination, &|change| {
+                keep(&PeerInterest {
                     account: &account.name,
                     filter: change.filter,
                     queue: change.queue,
                     count: change.count,
                 })
             });
-            self.seat().count_wanted(-(removed as isize));
+            self.slot().count_interest(-(removed as isize));
         }
     }
 
     pub fn traffic(&self) -> PeerTraffic {
-        self.seat().traffic()
+        self.slot().traffic()
     }
 
-    fn hand(&self, item: &Item, take: &mut dyn FnMut(&PeerMessage<'_>)) {
-        self.seat().touch();
+    fn emit(&self, item: &PeerItem, take: &mut dyn FnMut(&PeerMessage<'_>)) {
+        self.slot().touch();
         match item {
-            Item::Batch(batch) => self.hand_batch(batch, take),
-            Item::Forward(channel, batch) => self.hand_forwarded(*channel, batch, take),
-            Item::Changed(changed) => {
-                changed.is_telling(self.place);
+            PeerItem::Batch(batch) => self.emit_batch(batch, take),
+            PeerItem::Forward(channel, batch) => self.emit_forwarded(*channel, batch, take),
+            PeerItem::Interest(changed) => {
+                changed.mark_dequeued(self.destination);
                 let queue = changed.queue.as_ref().map(|(name, _)| &**name);
                 self.with_account(changed.account, &mut |account| {
-                    take(&PeerMessage::Wanted(Wanted {
+                    take(&PeerMessage::Interest(PeerInterest {
                         account: &account.name,
                         filter: &changed.filter,
                         queue,
@@ -134,24 +138,24 @@ impl Peer {
                     }));
                 });
             }
-            Item::Nobody {
+            PeerItem::NoResponders {
                 origin,
                 subject,
                 reply,
-            } => take(&PeerMessage::Nobody {
-                origin: public(*origin),
+            } => take(&PeerMessage::NoResponders {
+                origin: to_peer_origin(*origin),
                 subject,
                 reply,
             }),
-            Item::Lost => {}
+            PeerItem::Resync => {}
         }
     }
 
-    fn hand_batch(&self, batch: &Batch, take: &mut dyn FnMut(&PeerMessage<'_>)) {
-        let bit = 1 << self.place;
-        for batch_run in batch.runs.iter().filter(|run| run.places & bit != 0) {
+    fn emit_batch(&self, batch: &Batch, take: &mut dyn FnMut(&PeerMessage<'_>)) {
+        let bit = 1 << self.destination;
+        for batch_run in batch.runs.iter().filter(|run| run.destinations & bit != 0) {
             let run = batch.run(batch_run);
-            self.seat().count_out(run.entries.len() as u64, run.body_bytes());
+            self.slot().count_out(run.entries.len() as u64, run.body_bytes());
             let route = batch.route(batch_run);
             self.with_account(batch_run.account, &mut |account| {
                 take(&PeerMessage::Run(PeerRun {
@@ -160,22 +164,22 @@ impl Peer {
                     queue: batch.queue(batch_run),
                     sole: batch_run.sole,
                     tapped: batch_run.tapped,
-                    origin: batch_run.origin.map(public),
+                    origin: batch_run.origin.map(to_peer_origin),
                     run,
                 }));
             });
         }
     }
 
-    fn hand_forwarded(&self, channel: u8, batch: &Batch, take: &mut dyn FnMut(&PeerMessage<'_>)) {
+    fn emit_forwarded(&self, channel: u8, batch: &Batch, take: &mut dyn FnMut(&PeerMessage<'_>)) {
         for batch_run in &batch.runs {
             let run = batch.run(batch_run);
-            self.seat().count_out(run.entries.len() as u64, run.body_bytes());
+            self.slot().count_out(run.entries.len() as u64, run.body_bytes());
             self.with_account(batch_run.account, &mut |account| {
                 take(&PeerMessage::Forward {
                     channel,
                     account: &account.name,
-                    origin: batch_run.origin.map(public),
+                    origin: batch_run.origin.map(to_peer_origin),
                     run,
                 });
             });
@@ -189,7 +193,7 @@ impl Peer {
     }
 }
 
-fn public(origin: Origin) -> PeerOrigin {
+fn to_peer_origin(origin: Origin) -> PeerOrigin {
     PeerOrigin {
         worker: origin.worker as u32,
         conn: origin.conn,
@@ -199,7 +203,7 @@ fn public(origin: Origin) -> PeerOrigin {
 impl Drop for Peer {
     fn drop(&mut self) {
         self.close();
-        self.forget_wanted();
-        self.seat().give_back();
+        self.clear_interest();
+        self.slot().release();
     }
 }

@@ -7,7 +7,7 @@ use crate::tap::Source;
 #[derive(Clone, Copy)]
 pub enum PeerMessage<'a> {
     /// An update of the sender's interest.
-    Wanted(Wanted<'a>),
+    Interest(PeerInterest<'a>),
     /// Messages for the receiver's subscriptions.
     Run(PeerRun<'a>),
     /// Messages for the receiver's handler of a channel; see [`ForwardReceiver`].
@@ -18,7 +18,7 @@ pub enum PeerMessage<'a> {
         run: Run<'a>,
     },
     /// A request from one of the receiver's connections had no subscribers.
-    Nobody {
+    NoResponders {
         origin: PeerOrigin,
         subject: &'a [u8],
         reply: &'a [u8],
@@ -27,7 +27,7 @@ pub enum PeerMessage<'a> {
 
 /// A node's aggregate interest in one filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted<'a> {
+pub struct PeerInterest<'a> {
     pub account: &'a str,
     pub filter: &'a [u8],
     /// The queue group, or `None` for plain subscriptions.
@@ -61,7 +61,7 @@ pub struct PeerOrigin {
 }
 
 /// Receives the runs that peers forward ([`Node::forward`](crate::Node::forward)), in order.
-pub trait Forwarded: Send + Sync + 'static {
+pub trait ForwardReceiver: Send + Sync + 'static {
     /// `source.node` is the peer, and `source.account` a local account ID. Runs on the thread that receives from that peer, and
     /// must not block.
     fn take(&self, source: Source, channel: u8, run: &Run<'_>);
@@ -81,7 +81,7 @@ pub enum PeerError {
     #[error("peer limit reached ({})", crate::MAX_PEERS)]
     TooMany,
     #[error("the node is already a peer")]
-    Known,
+    AlreadyAdded,
 }
 
 /// Traffic to and from a peer since it was added. Bytes include headers and payload.
@@ -94,7 +94,7 @@ pub struct PeerTraffic {
     /// Messages dropped because the peer's queue was full or its link closed.
     pub dropped_msgs: u64,
     /// Interest entries that the peer has announced: one per filter and queue group.
-    pub wanted: u64,
+    pub interest_entries: u64,
     /// Approximate size of the peer's queue.
     pub pending_bytes: u64,
 }

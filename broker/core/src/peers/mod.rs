@@ -5,24 +5,24 @@
 //! filter's interest changed. The link reads the current value when it dequeues the change, so the last update sent is always
 //! correct.
 
-mod arrival;
+mod inbound;
 mod link;
 mod message;
-mod seat;
+mod slot;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-pub use self::arrival::Arrival;
+pub use self::inbound::InboundBatch;
 pub use self::link::Peer;
 pub use self::message::{
-    ForwardError, Forwarded, PeerError, PeerMessage, PeerOrigin, PeerRun, PeerTraffic, Wanted,
+    ForwardError, ForwardReceiver, PeerError, PeerInterest, PeerMessage, PeerOrigin, PeerRun, PeerTraffic,
 };
-use self::seat::{Changed, Item, Seat};
+use self::slot::{InterestNotice, PeerItem, PeerSlot};
 use crate::account::AccountId;
-use crate::interest::places::{self, Places};
+use crate::interest::destinations::{self, Destinations};
 use crate::interest::{MAX_PEERS, MAX_WORKERS, Members};
 use crate::message::{Address, Batch, Origin, Run};
 use crate::node::Node;
@@ -31,14 +31,14 @@ use crate::tap::Source;
 /// All peer slots, used and free.
 #[derive(Default)]
 pub(crate) struct Peers {
-    seats: [Seat; MAX_PEERS],
+    slots: [PeerSlot; MAX_PEERS],
     /// Bit set of the peers whose link is open.
     up: AtomicU64,
     links_opened: AtomicU64,
     queue_bytes: usize,
     /// The slot at which the next search starts, so that a freed slot is not reused at once.
     next: Mutex<usize>,
-    forwarded: OnceLock<Arc<dyn Forwarded>>,
+    forward_receiver: OnceLock<Arc<dyn ForwardReceiver>>,
 }
 
 impl Peers {
@@ -50,116 +50,127 @@ impl Peers {
     }
 
     /// Allocates a slot for a peer, and returns its destination index.
-    fn take_place(&self, id: u64) -> Result<usize, PeerError> {
+    fn allocate_slot(&self, id: u64) -> Result<usize, PeerError> {
         let mut next = self.next.lock();
-        if self.place_of(id).is_some() {
-            return Err(PeerError::Known);
+        if self.destination_of(id).is_some() {
+            return Err(PeerError::AlreadyAdded);
         }
         let free = (0..MAX_PEERS)
             .map(|step| (*next + step) % MAX_PEERS)
-            .find(|&index| self.seats[index].id() == 0);
+            .find(|&index| self.slots[index].id() == 0);
         let index = free.ok_or(PeerError::TooMany)?;
         *next = index + 1;
-        self.seats[index].take(id);
+        self.slots[index].assign(id);
         Ok(MAX_WORKERS + index)
     }
 
-    pub(crate) fn place_of(&self, id: u64) -> Option<usize> {
-        let index = self.seats.iter().position(|seat| seat.id() == id)?;
+    pub(crate) fn destination_of(&self, id: u64) -> Option<usize> {
+        let index = self.slots.iter().position(|slot| slot.id() == id)?;
         Some(MAX_WORKERS + index)
     }
 
     /// Returns the node ID of a destination, or 0 if its slot is free.
-    pub(crate) fn id_of(&self, place: usize) -> u64 {
-        self.seat(place).id()
+    pub(crate) fn id_of(&self, destination: usize) -> u64 {
+        self.slot(destination).id()
     }
 
-    fn seat(&self, place: usize) -> &Seat {
-        &self.seats[place - MAX_WORKERS]
+    fn slot(&self, destination: usize) -> &PeerSlot {
+        &self.slots[destination - MAX_WORKERS]
     }
 
-    fn is_up(&self, place: usize) -> bool {
-        self.up.load(Ordering::Relaxed) & (1 << place) != 0
+    fn is_up(&self, destination: usize) -> bool {
+        self.up.load(Ordering::Relaxed) & (1 << destination) != 0
     }
 
     /// Whether the peer's queue is over its limit while its link is still draining it.
-    pub(crate) fn is_full(&self, place: usize) -> bool {
-        self.is_up(place) && self.seat(place).is_full(self.queue_bytes)
+    pub(crate) fn is_full(&self, destination: usize) -> bool {
+        self.is_up(destination) && self.slot(destination).is_full(self.queue_bytes)
     }
 
     pub(crate) fn is_any_full(&self) -> bool {
-        places::each(self.up.load(Ordering::Relaxed)).any(|place| self.is_full(place))
+        destinations::each(self.up.load(Ordering::Relaxed)).any(|destination| self.is_full(destination))
     }
 
     /// Queues a batch for a peer, or drops and counts its messages. Returns whether publishers should be stalled.
     #[inline(never)]
-    pub(crate) fn send(&self, place: usize, batch: &Arc<Batch>, bytes: usize) -> bool {
-        let seat = self.seat(place);
-        if !self.is_up(place) || !seat.has_room(2 * self.queue_bytes) {
-            seat.count_dropped(batch.messages_for(place));
+    pub(crate) fn send(&self, destination: usize, batch: &Arc<Batch>, bytes: usize) -> bool {
+        let slot = self.slot(destination);
+        if !self.is_up(destination) || !slot.has_room(2 * self.queue_bytes) {
+            slot.count_dropped(batch.messages_for(destination));
             return false;
         }
-        seat.send(Item::Batch(Arc::clone(batch)), bytes);
-        seat.is_full(self.queue_bytes)
+        slot.send(PeerItem::Batch(Arc::clone(batch)), bytes);
+        slot.is_full(self.queue_bytes)
     }
 
     /// Notifies all peers that this node's interest in a filter may have changed. Call it after the change.
     #[inline]
-    pub(crate) fn tell(&self, account: AccountId, filter: &[u8], queue: Option<(&[u8], &Arc<Members>)>) {
+    pub(crate) fn notify_interest(
+        &self,
+        account: AccountId,
+        filter: &[u8],
+        queue: Option<(&[u8], &Arc<Members>)>,
+    ) {
         let up = self.up.load(Ordering::Relaxed);
         if up != 0 {
-            self.tell_places(up, account, filter, queue);
+            self.notify_interest_to(up, account, filter, queue);
         }
     }
 
     #[cold]
-    fn tell_places(
+    fn notify_interest_to(
         &self,
-        mut peers: Places,
+        mut peers: Destinations,
         account: AccountId,
         filter: &[u8],
         queue: Option<(&[u8], &Arc<Members>)>,
     ) {
         if let Some((_, members)) = queue {
-            peers = members.to_tell(peers);
+            peers = members.mark_notified(peers);
         }
         if peers == 0 {
             return;
         }
-        let changed = Arc::new(Changed {
+        let changed = Arc::new(InterestNotice {
             account,
             filter: Box::from(filter),
             queue: queue.map(|(name, members)| (Box::from(name), Arc::clone(members))),
         });
-        for place in places::each(peers) {
-            let seat = self.seat(place);
-            if seat.has_room(LOST_AT * self.queue_bytes) {
-                seat.send(Item::Changed(Arc::clone(&changed)), changed.size_bytes());
+        for destination in destinations::each(peers) {
+            let slot = self.slot(destination);
+            if slot.has_room(RESYNC_FACTOR * self.queue_bytes) {
+                slot.send(PeerItem::Interest(Arc::clone(&changed)), changed.size_bytes());
             } else {
-                seat.lose(&changed, place);
+                slot.drop_notice(&changed, destination);
             }
         }
     }
 
     /// Sends a peer a "no responders" notice for one of its connections.
-    pub(crate) fn tell_nobody(&self, place: usize, origin: Origin, subject: &[u8], reply: &[u8]) {
-        let seat = self.seat(place);
-        if self.is_up(place) && seat.has_room(2 * self.queue_bytes) {
+    pub(crate) fn send_no_responders(
+        &self,
+        destination: usize,
+        origin: Origin,
+        subject: &[u8],
+        reply: &[u8],
+    ) {
+        let slot = self.slot(destination);
+        if self.is_up(destination) && slot.has_room(2 * self.queue_bytes) {
             let (subject, reply) = (Box::from(subject), Box::from(reply));
-            let item = Item::Nobody {
+            let item = PeerItem::NoResponders {
                 origin,
                 subject,
                 reply,
             };
             let bytes = item.size_bytes();
-            seat.send(item, bytes);
+            slot.send(item, bytes);
         }
     }
 }
 
 /// Multiple of the queue limit at which interest changes are dropped too, after which the link resends all interest. Messages
 /// are dropped from twice the limit.
-const LOST_AT: usize = 3;
+const RESYNC_FACTOR: usize = 3;
 
 impl Node {
     /// Adds another node as a peer. It has no interest, and nothing is queued for it, until [`Peer::open`].
@@ -167,13 +178,13 @@ impl Node {
     /// # Errors
     /// All slots are in use, or the node is already a peer.
     pub fn add_peer(self: &Arc<Self>, id: u64) -> Result<Peer, PeerError> {
-        let place = self.peers.take_place(id)?;
-        Ok(Peer::new(Arc::clone(self), place, id))
+        let destination = self.peers.allocate_slot(id)?;
+        Ok(Peer::new(Arc::clone(self), destination, id))
     }
 
     /// Registers the receiver of runs that peers forward. Call it once, before adding any peer.
-    pub fn set_forwarded(&self, receiver: Arc<dyn Forwarded>) {
-        if self.peers.forwarded.set(receiver).is_err() {
+    pub fn set_forward_receiver(&self, receiver: Arc<dyn ForwardReceiver>) {
+        if self.peers.forward_receiver.set(receiver).is_err() {
             tracing::error!("a receiver for forwarded messages is already registered");
         }
     }
@@ -184,12 +195,12 @@ impl Node {
     /// # Errors
     /// The node is not connected, or its queue is over the limit. Nothing was sent.
     pub fn forward(&self, to: u64, channel: u8, source: Source, run: &Run<'_>) -> Result<(), ForwardError> {
-        let place = self.peers.place_of(to).ok_or(ForwardError::NotConnected)?;
-        if !self.peers.is_up(place) {
+        let destination = self.peers.destination_of(to).ok_or(ForwardError::NotConnected)?;
+        if !self.peers.is_up(destination) {
             return Err(ForwardError::NotConnected);
         }
-        let seat = self.peers.seat(place);
-        if !seat.has_room(self.peers.queue_bytes) {
+        let slot = self.peers.slot(destination);
+        if !slot.has_room(self.peers.queue_bytes) {
             return Err(ForwardError::Full);
         }
         let mut batch = Batch::default();
@@ -200,7 +211,7 @@ impl Node {
         };
         let address = Address {
             account: source.account,
-            places: 1 << place,
+            destinations: 1 << destination,
             queue: None,
             redirected: false,
             sole: false,
@@ -211,7 +222,7 @@ impl Node {
         };
         batch.push(address, run);
         let bytes = batch.size_bytes();
-        seat.send(Item::Forward(channel, Box::new(batch)), bytes);
+        slot.send(PeerItem::Forward(channel, Box::new(batch)), bytes);
         Ok(())
     }
 
@@ -228,7 +239,7 @@ impl Node {
     /// Whether the node is a peer with an open link.
     pub fn is_connected(&self, id: u64) -> bool {
         self.peers
-            .place_of(id)
-            .is_some_and(|place| self.peers.is_up(place))
+            .destination_of(id)
+            .is_some_and(|destination| self.peers.is_up(destination))
     }
 }

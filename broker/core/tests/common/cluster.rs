@@ -7,7 +7,8 @@ use std::sync::{Arc, mpsc};
 
 use mainstem_core::config::CoreLimits;
 use mainstem_core::{
-    BufferPool, Conn, ConnIo, Cut, Node, Outbound, Peer, PeerMessage, PeerTraffic, Publisher, Run, Worker,
+    BufferPool, Conn, ConnIo, DisconnectReason, Node, Outbound, Peer, PeerMessage, PeerTraffic, Publisher,
+    Run, Worker,
 };
 use parking_lot::Mutex;
 
@@ -15,9 +16,9 @@ use super::on_worker;
 
 /// The bytes that a connection received, and its number of "no responders" notices.
 #[derive(Clone, Default)]
-struct Seen(Arc<Mutex<(Vec<u8>, usize)>>);
+struct Received(Arc<Mutex<(Vec<u8>, usize)>>);
 
-impl ConnIo for Seen {
+impl ConnIo for Received {
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
         while out.pending() > 0 {
             let front = out.front().to_vec();
@@ -26,7 +27,7 @@ impl ConnIo for Seen {
         }
     }
 
-    fn cut(&self, reason: Cut) {
+    fn disconnect(&self, reason: DisconnectReason) {
         panic!("cut: {reason:?}");
     }
 
@@ -40,7 +41,7 @@ pub struct Client {
     node: usize,
     worker: usize,
     pub id: u64,
-    seen: Seen,
+    received: Received,
 }
 
 struct Member {
@@ -50,13 +51,13 @@ struct Member {
 }
 
 /// Fully linked nodes with IDs 1, 2, ... at indexes 0, 1, ...
-pub struct Group {
+pub struct TestCluster {
     members: Vec<Member>,
     peers: RefCell<HashMap<(usize, usize), Rc<Peer>>>,
 }
 
-impl Group {
-    pub fn of(nodes: usize) -> Self {
+impl TestCluster {
+    pub fn new(nodes: usize) -> Self {
         Self::limited(
             nodes,
             CoreLimits {
@@ -85,7 +86,7 @@ impl Group {
         }
         for from in 0..nodes {
             for to in from + 1..nodes {
-                group.join(from, to);
+                group.link(from, to);
             }
         }
         group
@@ -104,7 +105,7 @@ impl Group {
     }
 
     /// Opens the link between two nodes in both directions.
-    pub fn join(&self, one: usize, other: usize) {
+    pub fn link(&self, one: usize, other: usize) {
         self.open(one, other);
         self.open(other, one);
     }
@@ -112,28 +113,28 @@ impl Group {
     fn open(&self, from: usize, to: usize) {
         let (sender, receiver) = (self.peer(from, to), self.peer(to, from));
         sender.open();
-        receiver.forget_wanted();
-        let mut arrival = receiver.arrival();
-        sender.visit_own(&mut |wanted| arrival.take(&PeerMessage::Wanted(*wanted)));
-        arrival.finish(());
+        receiver.clear_interest();
+        let mut inbound = receiver.inbound_batch();
+        sender.visit_own(&mut |interest| inbound.push(&PeerMessage::Interest(*interest)));
+        inbound.finish(());
     }
 
     /// Closes the link between two nodes in both directions.
-    pub fn cut(&self, one: usize, other: usize) {
+    pub fn unlink(&self, one: usize, other: usize) {
         for peer in [self.peer(one, other), self.peer(other, one)] {
             peer.close();
-            peer.forget_wanted();
+            peer.clear_interest();
         }
     }
 
     /// Delivers queued items on all links, until all queues are empty and all workers idle.
-    pub fn settle(&self) {
+    pub fn run_until_idle(&self) {
         loop {
             self.fence();
             let mut moved = false;
             let all: Vec<_> = self.peers.borrow().keys().copied().collect();
             for (from, to) in all {
-                moved |= self.carry(from, to);
+                moved |= self.deliver_queued(from, to);
             }
             if !moved {
                 return;
@@ -142,18 +143,18 @@ impl Group {
     }
 
     /// Delivers the items queued from one node to another. Returns whether there were any.
-    pub fn carry(&self, from: usize, to: usize) -> bool {
+    pub fn deliver_queued(&self, from: usize, to: usize) -> bool {
         let (sender, receiver) = (self.peer(from, to), self.peer(to, from));
-        if sender.is_lost() {
+        if sender.needs_resync() {
             self.open(from, to);
             return true;
         }
-        let mut arrival = receiver.arrival();
+        let mut inbound = receiver.inbound_batch();
         let mut moved = false;
-        while sender.take(&mut |message| arrival.take(message)) {
+        while sender.take(&mut |message| inbound.push(message)) {
             moved = true;
         }
-        arrival.finish(());
+        inbound.finish(());
         moved
     }
 
@@ -184,8 +185,8 @@ impl Group {
     }
 
     pub fn connect_as(&self, node: usize, worker: usize, account: &'static str) -> Client {
-        let seen = Seen::default();
-        let io = Box::new(seen.clone());
+        let received = Received::default();
+        let io = Box::new(received.clone());
         let id = on_worker(self.node(node), worker, move |worker| {
             let (id, account) = (
                 worker.node().next_conn_id(),
@@ -198,7 +199,7 @@ impl Group {
             node,
             worker,
             id,
-            seen,
+            received,
         }
     }
 
@@ -271,7 +272,7 @@ impl Group {
     }
 
     /// Blocks a worker until the returned sender is dropped.
-    pub fn hold(&self, node: usize, worker: usize) -> mpsc::SyncSender<()> {
+    pub fn block_worker(&self, node: usize, worker: usize) -> mpsc::SyncSender<()> {
         let (sender, receiver) = mpsc::sync_channel::<()>(0);
         self.node(node).call(worker, move |_| {
             let _ = receiver.recv();
@@ -293,29 +294,31 @@ impl Group {
 
     /// Returns the bytes that a client has received.
     pub fn received(&self, client: &Client) -> Vec<u8> {
-        client.seen.0.lock().0.clone()
+        client.received.0.lock().0.clone()
     }
 
     /// Returns the number of "no responders" notices that a client has received.
-    pub fn told(&self, client: &Client) -> usize {
-        client.seen.0.lock().1
+    pub fn no_responders_count(&self, client: &Client) -> usize {
+        client.received.0.lock().1
     }
 
     /// Counts the messages delivered to all connections of a node.
     pub fn delivered(&self, node: usize) -> u64 {
         let workers = 0..self.node(node).worker_count();
-        let of = |worker: &Rc<Worker>| {
+        let count_delivered = |worker: &Rc<Worker>| {
             worker
                 .conns()
                 .iter()
                 .map(|conn| conn.traffic().out_msgs)
                 .sum::<u64>()
         };
-        workers.map(|worker| on_worker(self.node(node), worker, of)).sum()
+        workers
+            .map(|worker| on_worker(self.node(node), worker, count_delivered))
+            .sum()
     }
 }
 
-impl Drop for Group {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         for member in &mut self.members {
             member.stop.send_replace(true);
@@ -327,7 +330,7 @@ impl Drop for Group {
 }
 
 /// Formats the subject, reply subject and body of each message in a run.
-pub fn said(run: &Run<'_>) -> String {
+pub fn format_run(run: &Run<'_>) -> String {
     let entries = run.entries.iter().map(|entry| {
         [run.subject, run.reply(entry), run.body(entry)]
             .map(|part| String::from_utf8_lossy(part).into_owned())
@@ -339,17 +342,21 @@ pub fn said(run: &Run<'_>) -> String {
 fn describe(message: &PeerMessage<'_>) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match message {
-        PeerMessage::Wanted(wanted) => {
-            let sign = if wanted.count > 0 { "+" } else { "-" };
-            let mut words = vec![sign.to_owned(), wanted.account.to_owned(), text(wanted.filter)];
-            if let Some(queue) = wanted.queue {
+        PeerMessage::Interest(interest) => {
+            let sign = if interest.count > 0 { "+" } else { "-" };
+            let mut words = vec![
+                sign.to_owned(),
+                interest.account.to_owned(),
+                text(interest.filter),
+            ];
+            if let Some(queue) = interest.queue {
                 words.push(text(queue));
-                words.extend((wanted.count > 0).then(|| wanted.count.to_string()));
+                words.extend((interest.count > 0).then(|| interest.count.to_string()));
             }
             words.join(" ")
         }
-        PeerMessage::Run(run) => said(&run.run),
-        PeerMessage::Forward { channel, run, .. } => format!("{channel} {}", said(run)),
-        PeerMessage::Nobody { subject, .. } => format!("nobody {}", text(subject)),
+        PeerMessage::Run(run) => format_run(&run.run),
+        PeerMessage::Forward { channel, run, .. } => format!("{channel} {}", format_run(run)),
+        PeerMessage::NoResponders { subject, .. } => format!("nobody {}", text(subject)),
     }
 }

@@ -6,7 +6,9 @@ pub mod cluster;
 use std::rc::Rc;
 use std::sync::mpsc;
 
-use mainstem_core::{BufferPool, Conn, ConnIo, Cut, Encoder, Entry, Node, Outbound, Run, Worker};
+use mainstem_core::{
+    BufferPool, Conn, ConnIo, DisconnectReason, Encoder, Entry, Node, Outbound, Run, Worker,
+};
 
 /// An encoder that writes only message bodies.
 struct Plain;
@@ -41,7 +43,7 @@ impl ConnIo for Sink {
         out.advance(out.pending(), pool);
     }
 
-    fn cut(&self, reason: Cut) {
+    fn disconnect(&self, reason: DisconnectReason) {
         panic!("cut: {reason:?}");
     }
 

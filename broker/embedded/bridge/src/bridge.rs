@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use front_mqtt::{BridgeStore, Front, Keeper, StoreError};
+use front_mqtt::{BridgeStore, Front, SessionLeader, StoreError};
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
@@ -16,38 +16,38 @@ use crate::error::BridgeError;
 use crate::events::Event;
 use crate::flow::suspects::Suspects;
 use crate::relay::Relay;
-use crate::retained::{Ledger, SnapshotFailures, rows};
+use crate::retained::{RetainedTracker, SnapshotFailures, rows};
 use crate::status::{State, Status};
 use crate::subscribe::Subscriptions;
 use crate::topics::Topics;
 use crate::via::Via;
 
 /// Initial and maximum delay between connection attempts.
-const PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// A connection that ends sooner does not reset the backoff.
-const SOUND: Duration = Duration::from_secs(10);
+const MIN_STABLE_DURATION: Duration = Duration::from_secs(10);
 /// Interval between checks of which node should run the bridge.
-const LOOK: Duration = Duration::from_millis(250);
+const OWNER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct Bridge {
     pub(crate) front: Arc<Front>,
     pub(crate) config: BridgeConfig,
     pub(crate) topics: Topics,
     /// The client ID on the local broker, the same on all nodes.
-    pub(crate) home_id: String,
+    pub(crate) local_client_id: String,
     /// The client ID at the peer.
-    pub(crate) peer_id: String,
+    pub(crate) peer_client_id: String,
     /// Random ID of this process, which replaces the cluster's ID in loop detection when streams are disabled.
-    pub(crate) start: u64,
+    pub(crate) process_id: u64,
     pub(crate) status: Arc<Status>,
 }
 
 /// In-memory knowledge of the peer and its session, kept across reconnects.
 #[derive(Debug, Default)]
-pub(crate) struct Memory {
+pub(crate) struct PeerState {
     pub(crate) subscriptions: Subscriptions,
-    pub(crate) ledger: Ledger,
+    pub(crate) tracker: RetainedTracker,
     pub(crate) snapshot_failures: SnapshotFailures,
     pub(crate) negotiation: Negotiation,
     /// For the outbound and the inbound flow.
@@ -60,19 +60,19 @@ pub(crate) struct Memory {
     pub(crate) has_suspect: bool,
 }
 
-impl Memory {
+impl PeerState {
     /// Returns the parts of the state that remain valid after the bridge's settings have changed.
     pub(crate) fn reconfigured(self) -> Self {
-        let mut memory = Self {
+        let mut peer_state = Self {
             is_session_lost: self.is_session_lost,
             ..Self::default()
         };
-        memory.subscriptions.active = self.subscriptions.active;
-        memory.subscriptions.granted = self.subscriptions.granted;
-        memory.subscriptions.confirmed = self.subscriptions.confirmed;
-        memory.subscriptions.may_be_lost = self.subscriptions.may_be_lost;
-        memory.ledger.is_peer_reset = self.ledger.is_peer_reset;
-        memory
+        peer_state.subscriptions.active = self.subscriptions.active;
+        peer_state.subscriptions.granted = self.subscriptions.granted;
+        peer_state.subscriptions.confirmed = self.subscriptions.confirmed;
+        peer_state.subscriptions.may_be_lost = self.subscriptions.may_be_lost;
+        peer_state.tracker.is_peer_reset = self.tracker.is_peer_reset;
+        peer_state
     }
 }
 
@@ -85,38 +85,38 @@ impl Bridge {
 
     /// The client ID of the snapshot connection.
     pub(crate) fn snapshot_id(&self) -> String {
-        format!("{}.snapshot", self.peer_id)
+        format!("{}.snapshot", self.peer_client_id)
     }
 
     /// Records whether a broker refuses a filter, and logs a new refusal.
     pub(crate) fn note_filter(&self, side: &'static str, filter: &str, refusal: Option<String>) {
         if self.status.set_refusal(side, filter, refusal.clone())
-            && let Some(why) = refusal
+            && let Some(reason) = refusal
         {
             tracing::warn!(
-                "bridge {}: {side} refused the subscription to {filter:?}: {why}; other topics are unaffected",
+                "bridge {}: {side} refused the subscription to {filter:?}: {reason}; other topics are unaffected",
                 self.config.name
             );
         }
     }
 
     pub(crate) async fn is_elsewhere(&self) -> bool {
-        self.front.keeper(&self.config.account).await == Keeper::Elsewhere
+        self.front.session_leader(&self.config.account).await == SessionLeader::OtherNode
     }
 
     /// Runs the bridge, reconnecting as needed, until `stop` is set.
-    pub(crate) async fn run(&self, mut memory: Memory, mut stop: watch::Receiver<bool>) -> Memory {
+    pub(crate) async fn run(&self, mut peer_state: PeerState, mut stop: watch::Receiver<bool>) -> PeerState {
         let name = &self.config.name;
         let (mut failed_attempts, mut backoff, mut is_announced) = (0_u32, 0_u32, false);
         loop {
-            let once = AssertUnwindSafe(self.once(&mut memory, &mut stop));
-            let ended = once.catch_unwind().await.unwrap_or(Err(BridgeError::Panicked));
-            let connected_at = memory.connected_at.take();
+            let attempt = AssertUnwindSafe(self.run_connection(&mut peer_state, &mut stop));
+            let ended = attempt.catch_unwind().await.unwrap_or(Err(BridgeError::Panicked));
+            let connected_at = peer_state.connected_at.take();
             let Err(error) = ended else {
                 if connected_at.is_some() {
                     self.emit(Event::Stopped, None).await;
                 }
-                return memory;
+                return peer_state;
             };
             if matches!(error, BridgeError::Moved) || self.is_elsewhere().await {
                 // Another node has taken over both sessions.
@@ -124,22 +124,27 @@ impl Bridge {
                 continue;
             }
             let is_takeover = matches!(error, BridgeError::Takeover);
-            let is_sound = std::mem::take(&mut memory.has_suspect)
+            let resets_backoff = std::mem::take(&mut peer_state.has_suspect)
                 || is_takeover
-                || connected_at.is_some_and(|since| since.elapsed() >= SOUND);
-            backoff = if is_sound { 1 } else { backoff.saturating_add(1) };
+                || connected_at.is_some_and(|since| since.elapsed() >= MIN_STABLE_DURATION);
+            backoff = if resets_backoff {
+                1
+            } else {
+                backoff.saturating_add(1)
+            };
             failed_attempts = if connected_at.is_some() || is_takeover {
                 0
             } else {
                 failed_attempts.saturating_add(1)
             };
             self.status.failures.fetch_add(1, Ordering::Relaxed);
-            let is_over = self
-                .config
-                .max_attempts
-                .is_some_and(|most| failed_attempts >= most);
+            let is_exhausted = self.config.max_attempts.is_some_and(|max| failed_attempts >= max);
             let (state, error) = (
-                if is_over { State::GivenUp } else { State::Waiting },
+                if is_exhausted {
+                    State::GivenUp
+                } else {
+                    State::Waiting
+                },
                 error.to_string(),
             );
             if self.status.failed(state, &error) {
@@ -157,48 +162,56 @@ impl Bridge {
                 self.emit(event, Some(&error)).await;
                 is_announced = true;
             }
-            if is_over {
+            if is_exhausted {
                 tracing::error!(
                     "bridge {name} stopped retrying after {failed_attempts} attempts (max_attempts); reload to retry"
                 );
                 self.emit(Event::GaveUp, Some(&error)).await;
             }
-            let pause = if is_over { Duration::MAX } else { pause(backoff) };
-            if tokio::time::timeout(pause, stopped(&mut stop)).await.is_ok() {
-                return memory;
+            let delay = if is_exhausted {
+                Duration::MAX
+            } else {
+                retry_delay(backoff)
+            };
+            if tokio::time::timeout(delay, stopped(&mut stop)).await.is_ok() {
+                return peer_state;
             }
         }
     }
 
     /// Waits until this node is responsible for the bridge, then connects and relays until it is stopped or fails.
-    async fn once(&self, memory: &mut Memory, stop: &mut watch::Receiver<bool>) -> Result<(), BridgeError> {
+    async fn run_connection(
+        &self,
+        peer_state: &mut PeerState,
+        stop: &mut watch::Receiver<bool>,
+    ) -> Result<(), BridgeError> {
         let connecting = async {
-            while let keeper @ (Keeper::Elsewhere | Keeper::Nobody) =
-                self.front.keeper(&self.config.account).await
+            while let owner @ (SessionLeader::OtherNode | SessionLeader::Leaderless) =
+                self.front.session_leader(&self.config.account).await
             {
-                if keeper == Keeper::Elsewhere {
-                    *memory = Memory::default();
+                if owner == SessionLeader::OtherNode {
+                    *peer_state = PeerState::default();
                     self.status.clear_refusals();
                 }
                 self.status.set(State::Elsewhere);
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(OWNER_POLL_INTERVAL).await;
             }
             self.status.set(State::Connecting);
-            let links = connect::connect(self, memory).await?;
-            let (store, mut origin) = (self.store().await?, self.start);
+            let links = connect::connect(self, peer_state).await?;
+            let (store, mut origin) = (self.store().await?, self.process_id);
             if let Some(store) = &store {
                 origin = self
                     .front
-                    .origin(&self.config.account)
+                    .cluster_fingerprint(&self.config.account)
                     .await
                     .ok_or(StoreError::NotAvailable)?;
-                if !memory.ledger.is_loaded {
+                if !peer_state.tracker.is_loaded {
                     let (rows, filters) = rows::load(self, store).await?;
-                    memory
+                    peer_state
                         .subscriptions
-                        .restore(filters, !memory.ledger.is_peer_reset);
-                    memory.ledger.rows = rows;
-                    memory.ledger.is_loaded = true;
+                        .restore(filters, !peer_state.tracker.is_peer_reset);
+                    peer_state.tracker.rows = rows;
+                    peer_state.tracker.is_loaded = true;
                 }
             }
             Ok::<_, BridgeError>((links, store, Via(format!("{}.{origin:x}", self.config.name))))
@@ -207,7 +220,7 @@ impl Bridge {
             connected = Box::pin(connecting) => connected?,
             () = stopped(stop) => return Ok(()),
         };
-        let mut relay = Relay::new(self, links, memory, store.as_ref(), &via);
+        let mut relay = Relay::new(self, links, peer_state, store.as_ref(), &via);
         let ended = tokio::select! {
             ended = Box::pin(relay.run()) => ended,
             () = stopped(stop) => Ok(()),
@@ -220,14 +233,14 @@ impl Bridge {
 /// Waits for the stop signal.
 pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
     // An error means that the sender was dropped, which also stops the bridge.
-    let _ = stop.wait_for(|is_over| *is_over).await;
+    let _ = stop.wait_for(|is_stopping| *is_stopping).await;
 }
 
 /// Returns the retry delay: exponential backoff with jitter, so that the bridges of one peer do not reconnect in step.
-fn pause(failures: u32) -> Duration {
+fn retry_delay(failures: u32) -> Duration {
     let doublings = failures.saturating_sub(1).min(6);
-    let longest = (PAUSE * (1 << doublings)).min(LONGEST_PAUSE);
-    longest.mul_f64(rand::random_range(0.5..=1.0))
+    let max_delay = (INITIAL_BACKOFF * (1 << doublings)).min(MAX_BACKOFF);
+    max_delay.mul_f64(rand::random_range(0.5..=1.0))
 }
 
 #[cfg(test)]
@@ -235,12 +248,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_up_to_a_minute() {
-        for (failures, longest_s) in [(1, 1), (2, 2), (4, 8), (7, 60), (u32::MAX, 60)] {
-            let longest = Duration::from_secs(longest_s);
+    fn retry_delay_grows_up_to_a_minute() {
+        for (failures, max_s) in [(1, 1), (2, 2), (4, 8), (7, 60), (u32::MAX, 60)] {
+            let max_delay = Duration::from_secs(max_s);
             for _ in 0..100 {
-                let pause = pause(failures);
-                assert!(pause <= longest && pause >= longest / 2, "{failures}: {pause:?}");
+                let delay = retry_delay(failures);
+                assert!(
+                    delay <= max_delay && delay >= max_delay / 2,
+                    "{failures}: {delay:?}"
+                );
             }
         }
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::error::BridgeError;
 
 /// Default MQTT ports, without and with TLS.
-const PORTS: (u16, u16) = (1883, 8883);
+const DEFAULT_PORTS: (u16, u16) = (1883, 8883);
 
 /// Settings of a bridge: the connection to the peer, and the topics to forward.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,7 +148,7 @@ impl Default for TopicConfig {
 
 impl BridgeConfig {
     pub(crate) fn last_will(&self) -> Option<WillConfig> {
-        let of_state = |topic| WillConfig {
+        let state_will = |topic| WillConfig {
             topic,
             payload: "0".into(),
             qos: 1,
@@ -156,7 +156,7 @@ impl BridgeConfig {
         };
         self.will
             .clone()
-            .or_else(|| self.state_topic.clone().map(of_state))
+            .or_else(|| self.state_topic.clone().map(state_will))
     }
 
     /// Whether the peer is asked to keep the session between connections.
@@ -166,12 +166,16 @@ impl BridgeConfig {
 
     /// Returns the peer's host, without IPv6 brackets, and port.
     pub fn host_and_port(&self) -> (&str, u16) {
-        let usual = if self.tls.is_some() { PORTS.1 } else { PORTS.0 };
+        let default_port = if self.tls.is_some() {
+            DEFAULT_PORTS.1
+        } else {
+            DEFAULT_PORTS.0
+        };
         let (host, port) = match self.address.rsplit_once(':') {
             Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
-                (host, port.parse().unwrap_or(usual))
+                (host, port.parse().unwrap_or(default_port))
             }
-            _ => (&*self.address, usual),
+            _ => (&*self.address, default_port),
         };
         (host.trim_matches(['[', ']']), port)
     }
@@ -181,7 +185,7 @@ impl BridgeConfig {
     /// # Errors
     /// The file or variable is missing or empty.
     pub fn secret(&self) -> Result<Option<String>, BridgeError> {
-        let (text, place) = match (&self.password, &self.password_file, &self.password_variable) {
+        let (text, origin) = match (&self.password, &self.password_file, &self.password_variable) {
             (Some(password), _, _) => return Ok(Some(password.clone())),
             (_, Some(file), _) => {
                 let text = std::fs::read_to_string(file).map_err(|source| BridgeError::File {
@@ -197,7 +201,7 @@ impl BridgeConfig {
             (None, None, None) => return Ok(None),
         };
         match text.trim_start_matches('\u{feff}').trim_matches(['\r', '\n']) {
-            "" => Err(BridgeError::NoPassword(place)),
+            "" => Err(BridgeError::NoPassword(origin)),
             secret => Ok(Some(secret.to_owned())),
         }
     }
@@ -208,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_have_the_usual_port() {
+    fn addresses_default_to_the_standard_port() {
         for (address, is_tls, expected) in [
             ("h", false, ("h", 1883)),
             ("h", true, ("h", 8883)),

@@ -27,7 +27,7 @@ pub enum BridgeError {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{0} timed out")]
-    Late(&'static str),
+    Timeout(&'static str),
     #[error("{side} refused the connection: {why}")]
     Refused {
         side: &'static str,
@@ -35,7 +35,7 @@ pub enum BridgeError {
         why: String,
     },
     #[error("{side} closed the connection: {why}")]
-    Ended {
+    Closed {
         side: &'static str,
         code: Option<u8>,
         why: String,
@@ -49,7 +49,7 @@ pub enum BridgeError {
     #[error("reconnecting for the messages that the peer sent while this broker was full")]
     Overflow,
     #[error("{side} stopped responding (keep_alive timeout)")]
-    Silent { side: &'static str },
+    KeepAliveTimeout { side: &'static str },
     #[error("{side} sent an invalid MQTT packet: {why}")]
     Malformed { side: &'static str, why: String },
     #[error("internal error while handling a packet")]
@@ -60,7 +60,7 @@ impl BridgeError {
     /// Whether the broker `by` may have closed the connection because of a packet that it received.
     pub(crate) fn may_be_refusal(&self, by: &str) -> bool {
         match self {
-            Self::Ended { side, code, .. } if *side == by => match code {
+            Self::Closed { side, code, .. } if *side == by => match code {
                 // A malformed, forbidden, oversized or unsupported packet.
                 Some(0x81 | 0x82 | 0x87 | 0x8F | 0x90 | 0x95 | 0x99..=0x9B | 0x9E | 0xA2) => true,
                 None | Some(0x80 | 0x83) => by == PEER,

@@ -16,7 +16,6 @@ mod events;
 mod flow;
 mod link;
 mod monitor;
-mod pen;
 mod pipe;
 mod relay;
 mod retained;
@@ -26,6 +25,7 @@ pub mod tls;
 mod topics;
 mod via;
 mod wire;
+mod writer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::bridge::{Bridge, Memory};
+use crate::bridge::{Bridge, PeerState};
 use crate::config::BridgeConfig;
 use crate::status::{State, Status};
 use crate::topics::Topics;
@@ -47,7 +47,7 @@ pub use crate::monitor::register;
 pub use crate::topics::is_filter;
 
 /// Time limit for a bridge to disconnect from its peer.
-const PARTING: Duration = Duration::from_secs(3);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// All bridges of this node.
 pub struct Bridges {
@@ -55,25 +55,25 @@ pub struct Bridges {
     /// Prefix of the default client IDs at peers: the server's or the cluster's name.
     name: String,
     /// Random ID of this process.
-    start: u64,
-    running: Mutex<BTreeMap<String, Running>>,
+    process_id: u64,
+    running: Mutex<BTreeMap<String, RunningBridge>>,
 }
 
-struct Running {
+struct RunningBridge {
     bridge: Arc<Bridge>,
     stop: watch::Sender<bool>,
-    task: JoinHandle<Memory>,
+    task: JoinHandle<PeerState>,
 }
 
-impl Running {
+impl RunningBridge {
     /// Stops the bridge, and returns its knowledge of the peer for a replacement bridge.
-    async fn stop(mut self) -> Memory {
+    async fn stop(mut self) -> PeerState {
         self.stop.send_replace(true);
-        match tokio::time::timeout(PARTING, &mut self.task).await {
-            Ok(memory) => memory.unwrap_or_default(),
+        match tokio::time::timeout(STOP_TIMEOUT, &mut self.task).await {
+            Ok(peer_state) => peer_state.unwrap_or_default(),
             Err(_) => {
                 self.task.abort();
-                Memory::default()
+                PeerState::default()
             }
         }
     }
@@ -85,12 +85,12 @@ impl Bridges {
         Arc::new(Self {
             front,
             name,
-            start: rand::random(),
+            process_id: rand::random(),
             running: Mutex::default(),
         })
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<String, Running>> {
+    fn running(&self) -> MutexGuard<'_, BTreeMap<String, RunningBridge>> {
         self.running.lock()
     }
 
@@ -105,11 +105,11 @@ impl Bridges {
     /// Reconciles the running bridges with `configs`. Unchanged bridges keep running, unless they have exhausted `max_attempts`.
     #[crate::boxed]
     pub async fn set(&self, configs: &[BridgeConfig]) {
-        let is_kept = |running: &Running| {
+        let is_kept = |running: &RunningBridge| {
             let bridge = &running.bridge;
-            configs.contains(&bridge.config) && bridge.status.now().state != State::GivenUp
+            configs.contains(&bridge.config) && bridge.status.current().state != State::GivenUp
         };
-        let old: Vec<Running> = {
+        let old: Vec<RunningBridge> = {
             let mut running = self.running();
             let names: Vec<String> = running
                 .iter()
@@ -118,70 +118,72 @@ impl Bridges {
                 .collect();
             names.iter().filter_map(|name| running.remove(name)).collect()
         };
-        let mut known = BTreeMap::new();
+        let mut previous = BTreeMap::new();
         let stopping = old.into_iter().map(|old| async {
             let bridge = Arc::clone(&old.bridge);
             (bridge, old.stop().await)
         });
-        for (bridge, memory) in futures_util::future::join_all(stopping).await {
+        for (bridge, peer_state) in futures_util::future::join_all(stopping).await {
             let is_same = |config: &&BridgeConfig| {
                 config.name == bridge.config.name && config.account == bridge.config.account
             };
             match configs.iter().find(is_same) {
-                Some(_) => drop(known.insert(bridge.config.name.clone(), (bridge, memory))),
-                None => forget(bridge),
+                Some(_) => drop(previous.insert(bridge.config.name.clone(), (bridge, peer_state))),
+                None => delete_session(bridge),
             }
         }
         for config in configs {
             if !self.running().contains_key(&config.name) {
-                self.start(config, known.remove(&config.name));
+                self.start(config, previous.remove(&config.name));
             }
         }
     }
 
-    fn start(&self, config: &BridgeConfig, old: Option<(Arc<Bridge>, Memory)>) {
-        let usual_id = || format!("{}.{}", self.name, config.name);
-        let peer_id = config.client_id.clone().unwrap_or_else(usual_id);
-        let (status, memory) = match old {
+    fn start(&self, config: &BridgeConfig, old: Option<(Arc<Bridge>, PeerState)>) {
+        let default_id = || format!("{}.{}", self.name, config.name);
+        let peer_client_id = config.client_id.clone().unwrap_or_else(default_id);
+        let (status, peer_state) = match old {
             // The old state does not apply to a different broker or session.
-            Some((old, _)) if old.config.address != config.address || old.peer_id != peer_id => {
-                (Arc::clone(&old.status), Memory::default())
+            Some((old, _))
+                if old.config.address != config.address || old.peer_client_id != peer_client_id =>
+            {
+                (Arc::clone(&old.status), PeerState::default())
             }
-            Some((old, memory)) => (Arc::clone(&old.status), memory.reconfigured()),
-            None => (Arc::<Status>::default(), Memory::default()),
+            Some((old, peer_state)) => (Arc::clone(&old.status), peer_state.reconfigured()),
+            None => (Arc::<Status>::default(), PeerState::default()),
         };
         status.clear_refusals();
         let bridge = Arc::new(Bridge {
             front: Arc::clone(&self.front),
             config: config.clone(),
             topics: Topics::new(&config.topics),
-            home_id: format!("$bridge/{}", config.name),
-            peer_id,
-            start: self.start,
+            local_client_id: format!("$bridge/{}", config.name),
+            peer_client_id,
+            process_id: self.process_id,
             status,
         });
         let (stop, stopping) = watch::channel(false);
         let running = Arc::clone(&bridge);
-        let task = tokio::spawn(async move { running.run(memory, stopping).await });
-        let running = Running { bridge, stop, task };
+        let task = tokio::spawn(async move { running.run(peer_state, stopping).await });
+        let running = RunningBridge { bridge, stop, task };
         self.running().insert(config.name.clone(), running);
     }
 
     /// Disconnects from all peers. New messages stay queued until the next start, or until another node takes over.
     pub async fn stop(&self) {
         let all = std::mem::take(&mut *self.running());
-        let stopping = all.into_values().map(Running::stop);
+        let stopping = all.into_values().map(RunningBridge::stop);
         futures_util::future::join_all(stopping).await;
     }
 }
 
 /// Deletes a removed bridge's local session in the background, so that no more messages queue up for it.
-fn forget(bridge: Arc<Bridge>) {
+fn delete_session(bridge: Arc<Bridge>) {
     tokio::spawn(async move {
         if bridge.is_elsewhere().await {
             return;
         }
-        if let Err(error) = connect::forget(&bridge).await {
+        if let Err(error) = connect::delete_session(&bridge).await {
             tracing::warn!(
                 "failed to delete the session of bridge {}: {error}",
                 bridge.config.name

@@ -7,8 +7,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 
 use crate::config::Version;
 use crate::error::BridgeError;
-use crate::pen::{Hello, Pen};
-use crate::wire::{Packet, Welcome, read};
+use crate::wire::{ConnAck, Packet, read};
+use crate::writer::{ConnectOptions, PacketWriter};
 
 const READ_BYTES: usize = 64 << 10;
 
@@ -28,29 +28,29 @@ pub(crate) struct Inbox {
     /// The broker's name in error messages.
     side: &'static str,
     version: Version,
-    from: ReadHalf<Box<dyn Socket>>,
+    read_half: ReadHalf<Box<dyn Socket>>,
     input: BytesMut,
-    pub(crate) last_heard: Instant,
+    pub(crate) last_received: Instant,
     pub(crate) pongs: u64,
 }
 
 pub(crate) struct Outbox {
     side: &'static str,
-    to: WriteHalf<Box<dyn Socket>>,
-    pub(crate) pen: Pen,
+    write_half: WriteHalf<Box<dyn Socket>>,
+    pub(crate) writer: PacketWriter,
     is_flushed: bool,
 }
 
 impl Link {
     pub(crate) fn new(side: &'static str, version: Version, socket: Box<dyn Socket>) -> Self {
-        let (from, to) = tokio::io::split(socket);
+        let (read_half, write_half) = tokio::io::split(socket);
         Self {
             inbox: Inbox {
                 side,
                 version,
-                from,
+                read_half,
                 input: BytesMut::new(),
-                last_heard: Instant::now(),
+                last_received: Instant::now(),
                 pongs: 0,
             },
             keep_alive: Duration::ZERO,
@@ -58,8 +58,8 @@ impl Link {
             pings: 0,
             outbox: Outbox {
                 side,
-                to,
-                pen: Pen::new(version),
+                write_half,
+                writer: PacketWriter::new(version),
                 is_flushed: true,
             },
         }
@@ -67,15 +67,15 @@ impl Link {
 
     /// Sends PINGREQ. Returns the value that [`Inbox::pongs`] will have once it is answered.
     pub(crate) fn ping(&mut self) -> u64 {
-        self.outbox.pen.ping();
+        self.outbox.writer.ping();
         self.last_ping = Instant::now();
         self.pings += 1;
         self.pings
     }
 
     pub(crate) fn keep_alive(&mut self) -> Result<(), BridgeError> {
-        if self.inbox.last_heard.elapsed() > self.keep_alive * 3 / 2 {
-            return Err(BridgeError::Silent {
+        if self.inbox.last_received.elapsed() > self.keep_alive * 3 / 2 {
+            return Err(BridgeError::KeepAliveTimeout {
                 side: self.inbox.side,
             });
         }
@@ -91,19 +91,19 @@ impl Link {
     }
 
     /// Sends CONNECT and waits for CONNACK.
-    pub(crate) async fn handshake(&mut self, hello: Hello) -> Result<Welcome, BridgeError> {
-        let (side, asked_s) = (self.inbox.side, hello.keep_alive_s);
-        self.outbox.pen.hello(hello);
+    pub(crate) async fn handshake(&mut self, options: ConnectOptions) -> Result<ConnAck, BridgeError> {
+        let (side, requested_s) = (self.inbox.side, options.keep_alive_s);
+        self.outbox.writer.connect(options);
         self.outbox.send_all().await?;
         match self.inbox.next().await? {
-            Packet::Welcome(welcome) => {
+            Packet::ConnAck(connack) => {
                 // If the broker disables the keep-alive, still monitor it at the requested interval.
-                let seconds = welcome
+                let seconds = connack
                     .keep_alive_s
                     .filter(|seconds| *seconds > 0)
-                    .unwrap_or(asked_s);
+                    .unwrap_or(requested_s);
                 self.keep_alive = Duration::from_secs(seconds.into());
-                Ok(welcome)
+                Ok(connack)
             }
             Packet::Refused(code, why) => Err(BridgeError::Refused { side, code, why }),
             _ => Err(self.inbox.malformed("unexpected packet before CONNACK")),
@@ -118,28 +118,28 @@ impl Inbox {
             self.input.reserve(READ_BYTES);
         }
         if self
-            .from
+            .read_half
             .read_buf(&mut self.input)
             .await
-            .map_err(|error| ended(self.side, &error))?
+            .map_err(|error| closed(self.side, &error))?
             == 0
         {
-            return Err(ended(self.side, &"no reason given"));
+            return Err(closed(self.side, &"no reason given"));
         }
-        self.last_heard = Instant::now();
+        self.last_received = Instant::now();
         Ok(())
     }
 
     /// Returns the next complete packet in the buffer, if any.
     pub(crate) fn take(&mut self) -> Result<Option<Packet>, BridgeError> {
         match read(self.version, &mut self.input) {
-            Ok(Some(Packet::Bye(code, why))) => Err(BridgeError::Ended {
+            Ok(Some(Packet::Disconnect(code, why))) => Err(BridgeError::Closed {
                 side: self.side,
                 code,
                 why,
             }),
             Ok(packet) => {
-                self.pongs += u64::from(matches!(packet, Some(Packet::Pong)));
+                self.pongs += u64::from(matches!(packet, Some(Packet::PingResp)));
                 Ok(packet)
             }
             Err(why) => Err(self.malformed(&why)),
@@ -164,8 +164,8 @@ impl Inbox {
     }
 }
 
-fn ended(side: &'static str, why: &impl ToString) -> BridgeError {
-    BridgeError::Ended {
+fn closed(side: &'static str, why: &impl ToString) -> BridgeError {
+    BridgeError::Closed {
         side,
         code: None,
         why: why.to_string(),
@@ -173,27 +173,30 @@ fn ended(side: &'static str, why: &impl ToString) -> BridgeError {
 }
 
 impl Outbox {
-    pub(crate) fn has_more(&self) -> bool {
-        !self.pen.out.is_empty() || !self.is_flushed
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.writer.out.is_empty() || !self.is_flushed
     }
 
     /// Writes part of the pending output, or flushes it. Cancel safe.
     pub(crate) async fn send(&mut self) -> Result<(), BridgeError> {
-        if self.pen.out.is_empty() {
-            self.to.flush().await.map_err(|error| ended(self.side, &error))?;
+        if self.writer.out.is_empty() {
+            self.write_half
+                .flush()
+                .await
+                .map_err(|error| closed(self.side, &error))?;
             self.is_flushed = true;
         } else {
             self.is_flushed = false;
-            self.to
-                .write_buf(&mut self.pen.out)
+            self.write_half
+                .write_buf(&mut self.writer.out)
                 .await
-                .map_err(|error| ended(self.side, &error))?;
+                .map_err(|error| closed(self.side, &error))?;
         }
         Ok(())
     }
 
     pub(crate) async fn send_all(&mut self) -> Result<(), BridgeError> {
-        while self.has_more() {
+        while self.has_pending() {
             self.send().await?;
         }
         Ok(())

@@ -10,32 +10,32 @@ use serde::Serialize;
 
 use crate::Bridges;
 use crate::bridge::Bridge;
-use crate::status::{Messages, RefusedFilter, State};
-use crate::topics::Way;
+use crate::status::{CountsSnapshot, RefusedFilter, State};
+use crate::topics::FlowDirection;
 
 /// Adds `/bridgez` and the metrics of bridges.
 pub fn register(registry: &mut Registry, bridges: &Arc<Bridges>) {
     registry.metrics(Arc::new(Metrics(Arc::clone(bridges))));
     let bridges = Arc::clone(bridges);
-    let answer = handler(move |_| {
+    let endpoint = handler(move |_| {
         let bridges = Arc::clone(&bridges);
         async move {
             Reply::json(&Bridgez {
-                bridges: seen(&bridges).await,
+                bridges: reports(&bridges).await,
             })
         }
     });
-    registry.route("/bridgez", answer);
+    registry.route("/bridgez", endpoint);
 }
 
 #[derive(Serialize)]
 struct Bridgez {
-    bridges: Vec<Seen>,
+    bridges: Vec<BridgeReport>,
 }
 
 /// A bridge's entry in `/bridgez`.
 #[derive(Serialize)]
-struct Seen {
+struct BridgeReport {
     name: String,
     address: String,
     account: String,
@@ -49,44 +49,49 @@ struct Seen {
     #[serde(skip_serializing_if = "Option::is_none")]
     waiting: Option<u64>,
     #[serde(rename = "in")]
-    inward: Messages,
+    inward: CountsSnapshot,
     #[serde(rename = "out")]
-    outward: Messages,
+    outward: CountsSnapshot,
     connections: u64,
     failures: u64,
     refused_filters: Vec<RefusedFilter>,
 }
 
-impl Seen {
-    async fn of(bridge: &Bridge) -> Self {
+impl BridgeReport {
+    async fn new(bridge: &Bridge) -> Self {
         let (config, status) = (&bridge.config, &bridge.status);
-        let now = status.now();
-        let waiting = match now.state {
+        let current = status.current();
+        let waiting = match current.state {
             State::Elsewhere => Some(0),
-            _ => bridge.front.waiting(&config.account, &bridge.home_id).await,
+            _ => {
+                bridge
+                    .front
+                    .session_backlog(&config.account, &bridge.local_client_id)
+                    .await
+            }
         };
         Self {
             name: config.name.clone(),
             address: config.address.clone(),
             account: config.account.clone(),
-            client_id: bridge.peer_id.clone(),
-            state: now.state,
-            since_ms: now.since_ms,
-            error: now.error,
+            client_id: bridge.peer_client_id.clone(),
+            state: current.state,
+            since_ms: current.since_ms,
+            error: current.error,
             refused_filters: status.refusals().clone(),
             waiting,
-            inward: status.inward.now(),
-            outward: status.outward.now(),
+            inward: status.inward.snapshot(),
+            outward: status.outward.snapshot(),
             connections: status.connections.load(Ordering::Relaxed),
             failures: status.failures.load(Ordering::Relaxed),
         }
     }
 }
 
-async fn seen(bridges: &Bridges) -> Vec<Seen> {
+async fn reports(bridges: &Bridges) -> Vec<BridgeReport> {
     let mut all = Vec::new();
     for bridge in bridges.all() {
-        all.push(Seen::of(&bridge).await);
+        all.push(BridgeReport::new(&bridge).await);
     }
     all
 }
@@ -94,15 +99,17 @@ async fn seen(bridges: &Bridges) -> Vec<Seen> {
 impl BridgeStatus for Bridges {
     fn outbound(&self, account: &str, topic: &str) -> Vec<Outbound> {
         let describe = |bridge: Arc<Bridge>| {
-            let ((remote_topic, _), state) =
-                (bridge.topics.carry(Way::Out, topic)?, bridge.status.now().state);
+            let ((remote_topic, _), state) = (
+                bridge.topics.map_topic(FlowDirection::Out, topic)?,
+                bridge.status.current().state,
+            );
             (bridge.config.account == account && state != State::Elsewhere).then(|| Outbound {
                 name: bridge.config.name.clone(),
-                session: bridge.home_id.clone(),
+                session: bridge.local_client_id.clone(),
                 address: bridge.config.address.clone(),
                 remote_topic,
                 is_connected: state == State::Connected,
-                sent: bridge.status.outward.now().messages,
+                sent: bridge.status.outward.snapshot().messages,
             })
         };
         self.all().into_iter().filter_map(describe).collect()
@@ -113,11 +120,11 @@ struct Metrics(Arc<Bridges>);
 
 impl MetricSource for Metrics {
     fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
-        Box::pin(async { families(&seen(&self.0).await) })
+        Box::pin(async { families(&reports(&self.0).await) })
     }
 }
 
-fn families(bridges: &[Seen]) -> Vec<Family> {
+fn families(bridges: &[BridgeReport]) -> Vec<Family> {
     if bridges.is_empty() {
         return Vec::new();
     }

@@ -13,22 +13,22 @@ use futures_util::future::try_join_all;
 use rumqttc::v5::mqttbytes::QoS;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep_until, timeout};
 
-use crate::bridge::{Bridge, Memory};
+use crate::bridge::{Bridge, PeerState};
 use crate::config::Version;
-use crate::connect::{HOME, Links, PEER};
+use crate::connect::{LOCAL, Links, PEER};
 use crate::error::{BridgeError, Result};
 use crate::events::Event;
 use crate::flow::{Flow, Item, MAX_UNSENT_BYTES};
 use crate::link::Link;
-use crate::pen::Pen;
 use crate::retained::{Arrival, Observed, Reader};
 use crate::subscribe::SNAPSHOT_ID;
-use crate::topics::Way;
+use crate::topics::FlowDirection;
 use crate::via::{Passed, Via};
 use crate::wire::{Packet, Step};
+use crate::writer::PacketWriter;
 
 /// Interval between checks of the keep-alives, and of whether this node should still run the bridge.
-const TICK: Duration = Duration::from_secs(1);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the snapshot connection may hold up outbound messages.
 const MAX_OPEN_DELAY: Duration = Duration::from_secs(2);
@@ -42,10 +42,10 @@ pub(crate) enum Source {
 
 pub(crate) struct Relay<'a> {
     pub(crate) bridge: &'a Bridge,
-    pub(crate) memory: &'a mut Memory,
+    pub(crate) peer_state: &'a mut PeerState,
     pub(crate) store: Option<&'a BridgeStore>,
     pub(crate) via: &'a Via,
-    pub(crate) home: Link,
+    pub(crate) local: Link,
     pub(crate) peer: Link,
     /// The snapshot connection, between two probes.
     pub(crate) reader: Option<Reader>,
@@ -66,27 +66,33 @@ impl<'a> Relay<'a> {
     pub(crate) fn new(
         bridge: &'a Bridge,
         links: Links,
-        memory: &'a mut Memory,
+        peer_state: &'a mut PeerState,
         store: Option<&'a BridgeStore>,
         via: &'a Via,
     ) -> Self {
-        let (home, peer, status) = (&links.home_welcome, &links.peer_welcome, &bridge.status);
-        let begins_anew = !home.session_present && peer.session_present;
-        let (outward, inward) = take(&mut memory.suspects);
-        let mut outward = Flow::new(PEER, peer.limits, begins_anew, status.outward.clone(), outward);
+        let (local_side, peer, status) = (&links.local_connack, &links.peer_connack, &bridge.status);
+        let sender_lost_session = !local_side.session_present && peer.session_present;
+        let (outward, inward) = take(&mut peer_state.suspects);
+        let mut outward = Flow::new(
+            PEER,
+            peer.limits,
+            sender_lost_session,
+            status.outward.clone(),
+            outward,
+        );
         outward.is_paused = true;
-        let mut inward = Flow::new(HOME, home.limits, false, status.inward.clone(), inward);
+        let mut inward = Flow::new(LOCAL, local_side.limits, false, status.inward.clone(), inward);
         inward.leftover_ids.extend(links.leftover_ids);
-        let mut ticks = interval(TICK);
+        let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             outward,
             inward,
             bridge,
-            memory,
+            peer_state,
             store,
             via,
-            home: links.home,
+            local: links.local,
             peer: links.peer,
             reader: None,
             inflight: 0,
@@ -100,11 +106,11 @@ impl<'a> Relay<'a> {
 
     /// Relays until a connection fails.
     pub(crate) async fn run(&mut self) -> Result<()> {
-        self.memory
+        self.peer_state
             .subscriptions
-            .watch(self.bridge.topics.filters(Way::In));
+            .watch(self.bridge.topics.filters(FlowDirection::In));
         for (packet, at) in take(&mut self.early) {
-            self.handle(Way::Out, packet, at)?;
+            self.handle(FlowDirection::Out, packet, at)?;
         }
         self.process().await?;
         self.await_backlog().await?;
@@ -122,7 +128,7 @@ impl<'a> Relay<'a> {
         }
         let bridge = self.bridge;
         self.announce("1");
-        self.memory.connected_at = Some(Instant::now());
+        self.peer_state.connected_at = Some(Instant::now());
         let event = if bridge.status.connected() {
             Event::Connected
         } else {
@@ -146,7 +152,7 @@ impl<'a> Relay<'a> {
         if let Some(topic) = &self.bridge.config.state_topic {
             self.peer
                 .outbox
-                .pen
+                .writer
                 .announce(topic, state, self.outward.limits.retain);
         }
     }
@@ -168,22 +174,22 @@ impl<'a> Relay<'a> {
     }
 
     /// Waits until the receiver in `direction` has processed all messages that the bridge has accepted for it so far.
-    pub(crate) async fn flush(&mut self, way: Way) -> Result<()> {
+    pub(crate) async fn flush(&mut self, direction: FlowDirection) -> Result<()> {
         self.process().await?;
-        let last = self.receiver(way).0.last_number;
-        self.until(|relay| relay.receiver(way).0.has_finished(last))
+        let last = self.receiver(direction).0.last_number;
+        self.until(|relay| relay.receiver(direction).0.has_finished(last))
             .await?;
-        self.round_trip(way).await
+        self.round_trip(direction).await
     }
 
     /// Pings the receiver in `direction`, and waits for the response.
-    pub(crate) async fn round_trip(&mut self, way: Way) -> Result<()> {
-        let ping = if way == Way::In {
-            self.home.ping()
+    pub(crate) async fn round_trip(&mut self, direction: FlowDirection) -> Result<()> {
+        let ping = if direction == FlowDirection::In {
+            self.local.ping()
         } else {
             self.peer.ping()
         };
-        self.until(|relay| relay.receiver(way).1.inbox.pongs >= ping)
+        self.until(|relay| relay.receiver(direction).1.inbox.pongs >= ping)
             .await
     }
 
@@ -195,19 +201,22 @@ impl<'a> Relay<'a> {
         Ok(self.inflight)
     }
 
-    fn receiver(&self, way: Way) -> (&Flow, &Link) {
-        match way {
-            Way::In => (&self.inward, &self.home),
-            Way::Out => (&self.outward, &self.peer),
+    fn receiver(&self, direction: FlowDirection) -> (&Flow, &Link) {
+        match direction {
+            FlowDirection::In => (&self.inward, &self.local),
+            FlowDirection::Out => (&self.outward, &self.peer),
         }
     }
 
     /// Returns a flow, with the writers to its sender and to its receiver.
-    pub(crate) fn flow(&mut self, way: Way) -> (&mut Flow, &mut Pen, &mut Pen) {
-        let (home, peer) = (&mut self.home.outbox.pen, &mut self.peer.outbox.pen);
-        match way {
-            Way::In => (&mut self.inward, peer, home),
-            Way::Out => (&mut self.outward, home, peer),
+    pub(crate) fn flow(
+        &mut self,
+        direction: FlowDirection,
+    ) -> (&mut Flow, &mut PacketWriter, &mut PacketWriter) {
+        let (local_side, peer) = (&mut self.local.outbox.writer, &mut self.peer.outbox.writer);
+        match direction {
+            FlowDirection::In => (&mut self.inward, peer, local_side),
+            FlowDirection::Out => (&mut self.outward, local_side, peer),
         }
     }
 
@@ -219,7 +228,7 @@ impl<'a> Relay<'a> {
 
     pub(crate) fn reads_peer(&self) -> bool {
         (!self.inward.is_full() || self.may_overflow())
-            && self.home.outbox.pen.out.len() < MAX_UNSENT_BYTES / 2
+            && self.local.outbox.writer.out.len() < MAX_UNSENT_BYTES / 2
     }
 
     async fn step<T>(&mut self, task: Pin<&mut impl Future<Output = T>>) -> Result<Option<T>> {
@@ -237,10 +246,10 @@ impl<'a> Relay<'a> {
             }
         };
         tokio::select! {
-            read = self.home.inbox.fill() => read?,
+            read = self.local.inbox.fill() => read?,
             read = self.peer.inbox.fill(), if reads_peer => read?,
-            sent = self.home.outbox.send(), if self.home.outbox.has_more() => sent?,
-            sent = self.peer.outbox.send(), if self.peer.outbox.has_more() => sent?,
+            sent = self.local.outbox.send(), if self.local.outbox.has_pending() => sent?,
+            sent = self.peer.outbox.send(), if self.peer.outbox.has_pending() => sent?,
             _ = self.ticks.tick() => self.tick().await?,
             () = retry => {}
             output = task => return Ok(Some(output)),
@@ -263,7 +272,7 @@ impl<'a> Relay<'a> {
             return Err(BridgeError::Overflow);
         }
         for (flow, counts, side) in [
-            (&self.inward, &bridge.status.inward, HOME),
+            (&self.inward, &bridge.status.inward, LOCAL),
             (&self.outward, &bridge.status.outward, PEER),
         ] {
             if counts.set_stalled(flow.is_stalled) {
@@ -274,57 +283,59 @@ impl<'a> Relay<'a> {
             }
         }
         if !self.reads_peer() {
-            self.peer.inbox.last_heard = Instant::now();
+            self.peer.inbox.last_received = Instant::now();
         }
-        self.home.keep_alive()?;
+        self.local.keep_alive()?;
         self.peer.keep_alive()
     }
 
     /// Handles the packets that were read, and stores what must be durable before the next write.
     async fn process(&mut self) -> Result<()> {
         let now = Instant::now();
-        while let Some(packet) = self.home.inbox.take()? {
-            self.handle(Way::Out, packet, now)?;
+        while let Some(packet) = self.local.inbox.take()? {
+            self.handle(FlowDirection::Out, packet, now)?;
         }
         while let Some(packet) = self.peer.inbox.take()? {
-            self.handle(Way::In, packet, now)?;
+            self.handle(FlowDirection::In, packet, now)?;
         }
-        for way in [Way::In, Way::Out] {
-            let (flow, from, to) = self.flow(way);
+        for direction in [FlowDirection::In, FlowDirection::Out] {
+            let (flow, from, to) = self.flow(direction);
             flow.retry_at.take_if(|at| *at <= now);
             flow.pump(from, to);
             if !flow.rejected.is_empty() {
-                Box::pin(self.set_aside(way)).await?;
+                Box::pin(self.store_undeliverable(direction)).await?;
             }
         }
-        if self.memory.ledger.has_new_topics() {
+        if self.peer_state.tracker.has_new_topics() {
             Box::pin(self.save_new_topics()).await;
         }
         Ok(())
     }
 
-    async fn set_aside(&mut self, way: Way) -> Result<()> {
-        let rejected = take(&mut self.flow(way).0.rejected);
+    async fn store_undeliverable(&mut self, direction: FlowDirection) -> Result<()> {
+        let rejected = take(&mut self.flow(direction).0.rejected);
         let bridge = self.bridge;
         for (item, _) in rejected.iter().filter(|(item, _)| item.message.retain) {
-            let local = if way == Way::In {
+            let local = if direction == FlowDirection::In {
                 &item.message.topic
             } else {
                 &item.source_topic
             };
-            self.memory
-                .ledger
-                .refused(way, &String::from_utf8_lossy(local), &item.message.payload);
+            self.peer_state.tracker.record_refused(
+                direction,
+                &String::from_utf8_lossy(local),
+                &item.message.payload,
+            );
         }
         if let Some(store) = self.store {
             let storing: Vec<_> = rejected
                 .iter()
-                .map(|(item, reason)| item.set_aside(store, reason))
+                .map(|(item, reason)| item.store_undeliverable(store, reason))
                 .collect();
             try_join_all(storing).await?;
         }
         for (item, reason) in rejected {
-            let counts = if way == Way::In {
+            let counts = if direction == FlowDirection::In {
                 &bridge.status.inward
             } else {
                 &bridge.status.outward
@@ -335,31 +346,33 @@ impl<'a> Relay<'a> {
                     bridge.config.name
                 );
             }
-            let (flow, from, _) = self.flow(way);
+            let (flow, from, _) = self.flow(direction);
             flow.acknowledge(&item, from);
         }
         Ok(())
     }
 
     /// Handles a packet from the sender in `direction`.
-    fn handle(&mut self, way: Way, packet: Packet, at: Instant) -> Result<()> {
+    fn handle(&mut self, direction: FlowDirection, packet: Packet, at: Instant) -> Result<()> {
         match packet {
-            Packet::Publish(message) if way == Way::In => self.receive(Item::new(message, at)),
-            Packet::Publish(message) => self.forward(way, Item::new(message, at), Source::Session),
+            Packet::Publish(message) if direction == FlowDirection::In => {
+                self.receive(Item::new(message, at))
+            }
+            Packet::Publish(message) => self.forward(direction, Item::new(message, at), Source::Session),
             Packet::Ack(ack) if ack.step == Step::Rel => {
-                let (flow, from, to) = self.flow(way);
+                let (flow, from, to) = self.flow(direction);
                 flow.release(ack.id, from, to);
             }
             Packet::Ack(ack) => {
-                let (flow, from, to) = self.flow(way.opposite());
-                flow.answer(ack, from, to);
+                let (flow, from, to) = self.flow(direction.opposite());
+                flow.on_ack(ack, from, to);
             }
-            Packet::Subscribed(codes) if way == Way::In => self.subscribed(codes),
-            Packet::Unsubscribed if way == Way::In => self.memory.subscriptions.answered(),
-            Packet::Pong => {}
+            Packet::SubAck(codes) if direction == FlowDirection::In => self.subscribed(codes),
+            Packet::UnsubAck if direction == FlowDirection::In => self.peer_state.subscriptions.on_response(),
+            Packet::PingResp => {}
             _ => {
                 return Err(self
-                    .receiver(way.opposite())
+                    .receiver(direction.opposite())
                     .1
                     .inbox
                     .malformed("unexpected response"));
@@ -370,68 +383,73 @@ impl<'a> Relay<'a> {
 
     /// Handles a message from the session at the peer.
     fn receive(&mut self, item: Item) {
-        self.memory.subscriptions.note_message(&item.message);
+        self.peer_state.subscriptions.note_message(&item.message);
         if item.message.qos != QoS::AtMostOnce {
             self.inflight += usize::from(self.peer.inbox.pongs < self.inflight_ping);
-            self.memory.ledger.note_inflight(self.peer.inbox.pongs);
+            self.peer_state.tracker.note_inflight(self.peer.inbox.pongs);
             self.has_overflowed |= self.inward.is_full() && self.may_overflow();
             if self.has_overflowed {
                 return;
             }
         }
-        self.forward(Way::In, item, Source::Session);
+        self.forward(FlowDirection::In, item, Source::Session);
     }
 
     /// Whether live messages from the peer keep their retain flag. Plain MQTT 3.1.1 clears it [MQTT-3.3.1-9].
     fn has_retain_as_published(&self) -> bool {
         self.bridge.config.version == Version::V5
             || self
-                .memory
+                .peer_state
                 .negotiation
                 .accepted
                 .is_none_or(|dialect| dialect.bridge_flag)
     }
 
-    pub(crate) fn forward(&mut self, way: Way, mut item: Item, connection: Source) {
+    pub(crate) fn forward(&mut self, direction: FlowDirection, mut item: Item, connection: Source) {
         let (bridge, message) = (self.bridge, &mut item.message);
         let source = message.topic.clone();
         let source = std::str::from_utf8(&source).unwrap_or_default();
-        let Some((target, retain)) = bridge.topics.carry(way, source) else {
+        let Some((target, retain)) = bridge.topics.map_topic(direction, source) else {
             return self
-                .flow(way)
+                .flow(direction)
                 .0
                 .rejected
                 .push((item, "no mapping gives the message a permitted topic".into()));
         };
-        let local = if way == Way::In { &*target } else { source };
-        message.retain &= retain && self.receiver(way).0.limits.retain;
+        let local = if direction == FlowDirection::In {
+            &*target
+        } else {
+            source
+        };
+        message.retain &= retain && self.receiver(direction).0.limits.retain;
         let mut is_marked = false;
         if let Some(properties) = &mut message.properties {
             properties
                 .response_topic
-                .take_if(|topic| way == Way::In && !bridge.topics.allows_response(topic));
+                .take_if(|topic| direction == FlowDirection::In && !bridge.topics.allows_response(topic));
             properties.topic_alias = None;
             is_marked = take(&mut properties.subscription_identifiers).contains(&SNAPSHOT_ID);
         }
-        let has_stamps =
-            way == Way::In || bridge.config.version == Version::V5 || message.properties.is_some();
+        let has_stamps = direction == FlowDirection::In
+            || bridge.config.version == Version::V5
+            || message.properties.is_some();
         let passed = if has_stamps {
-            self.via.stamp(way, local, message)
+            self.via.stamp(direction, local, message)
         } else {
             Passed::Never
         };
         let observed = if connection == Source::Snapshot {
             if passed == Passed::Unchanged {
-                self.memory.ledger.note_own(local);
+                self.peer_state.tracker.note_own(local);
             }
-            self.memory.ledger.observe_stored(local, &message.payload)
-        } else if way == Way::In && message.retain {
+            self.peer_state.tracker.observe_stored(local, &message.payload)
+        } else if direction == FlowDirection::In && message.retain {
             let arrival = Arrival {
                 is_marked,
                 needs_proof: message.qos != QoS::AtMostOnce && self.has_retain_as_published(),
             };
-            self.memory
-                .ledger
+            self.peer_state
+                .tracker
                 .observe(source, local, &message.payload, arrival)
         } else {
             Observed::Live
@@ -444,54 +462,56 @@ impl<'a> Relay<'a> {
         };
         message.retain &= observed != Observed::Conflicting;
         if is_skipped {
-            let (flow, from, _) = self.flow(way);
+            let (flow, from, _) = self.flow(direction);
             return flow.acknowledge(&item, from);
         }
         if passed == Passed::Renamed {
             return self
-                .flow(way)
+                .flow(direction)
                 .0
                 .rejected
                 .push((item, "the message is in a loop of bridges".into()));
         }
         if message.retain {
-            self.memory.ledger.passed(way, local, message);
+            self.peer_state
+                .tracker
+                .record_forwarded(direction, local, message);
         }
-        let is_repairable = message.retain && way == Way::Out;
+        let is_repairable = message.retain && direction == FlowDirection::Out;
         message.topic = target.into();
-        let (flow, from, to) = self.flow(way);
+        let (flow, from, to) = self.flow(direction);
         if !flow.publish(item, from, to) && is_repairable {
-            self.memory.ledger.repair(source);
+            self.peer_state.tracker.repair(source);
         }
     }
 
     /// Saves the state that the next connection needs, and disconnects gracefully unless a connection has failed.
     pub(crate) async fn close(mut self, error: Option<&BridgeError>) {
         let is_outward = error.is_some_and(|error| error.may_be_refusal(PEER));
-        self.memory.has_suspect = (is_outward && self.outward.blame())
-            || (error.is_some_and(|error| error.may_be_refusal(HOME)) && self.inward.blame());
+        self.peer_state.has_suspect = (is_outward && self.outward.blame())
+            || (error.is_some_and(|error| error.may_be_refusal(LOCAL)) && self.inward.blame());
         let is_filter =
-            (is_outward && !self.memory.has_suspect) || matches!(error, Some(BridgeError::Late(_)));
-        self.memory.subscriptions.interrupt(is_filter);
-        self.memory.ledger.interrupt(
+            (is_outward && !self.peer_state.has_suspect) || matches!(error, Some(BridgeError::Timeout(_)));
+        self.peer_state.subscriptions.interrupt(is_filter);
+        self.peer_state.tracker.interrupt(
             self.outward
                 .unfinished()
                 .chain(self.inward.unfinished())
                 .map(|item| &item.message),
         );
-        self.memory.suspects = (take(&mut self.outward.suspects), take(&mut self.inward.suspects));
+        self.peer_state.suspects = (take(&mut self.outward.suspects), take(&mut self.inward.suspects));
         self.bridge.status.inward.set_stalled(false);
         self.bridge.status.outward.set_stalled(false);
         if matches!(error, None | Some(BridgeError::Moved | BridgeError::Overflow)) {
             self.announce("0");
-            self.peer.outbox.pen.disconnect();
+            self.peer.outbox.writer.disconnect();
         }
-        self.home.outbox.pen.disconnect();
+        self.local.outbox.writer.disconnect();
         if let Some(reader) = self.reader.take() {
             reader.close().await;
         }
         // Each acknowledgement that still gets through avoids a duplicate.
-        let sending = async { tokio::join!(self.peer.outbox.send_all(), self.home.outbox.send_all()) };
+        let sending = async { tokio::join!(self.peer.outbox.send_all(), self.local.outbox.send_all()) };
         let _ = timeout(DISCONNECT_TIMEOUT, sending).await;
     }
 }

@@ -40,10 +40,10 @@ impl Counts {
         !self.is_stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled
     }
 
-    pub(crate) fn now(&self) -> Messages {
+    pub(crate) fn snapshot(&self) -> CountsSnapshot {
         let [messages, dropped, refused] =
             [&self.messages, &self.dropped, &self.refused].map(|count| count.load(Ordering::Relaxed));
-        Messages {
+        CountsSnapshot {
             messages,
             dropped,
             refused,
@@ -55,7 +55,7 @@ impl Counts {
 
 /// A snapshot of [`Counts`].
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct Messages {
+pub struct CountsSnapshot {
     /// Forwarded to the receiver.
     pub messages: u64,
     /// Dropped: too large for the receiver, expired, or QoS 0 while its send buffer was full.
@@ -91,7 +91,7 @@ pub enum State {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Now {
+pub(crate) struct ConnectionStatus {
     pub(crate) state: State,
     pub(crate) since_ms: u64,
     /// The reason why the bridge is not connected.
@@ -100,7 +100,7 @@ pub(crate) struct Now {
 
 #[derive(Debug, Default)]
 pub(crate) struct Status {
-    now: Mutex<Now>,
+    current: Mutex<ConnectionStatus>,
     refusals: Mutex<Vec<RefusedFilter>>,
     has_failed_to_save: AtomicBool,
     pub(crate) connections: AtomicU64,
@@ -111,15 +111,15 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(crate) fn now(&self) -> Now {
-        self.now.lock().clone()
+    pub(crate) fn current(&self) -> ConnectionStatus {
+        self.current.lock().clone()
     }
 
     /// Sets the state. The last error is kept until the bridge connects or moves to another node.
     pub(crate) fn set(&self, state: State) {
-        self.change(state, |now| {
+        self.change(state, |current| {
             if state == State::Elsewhere {
-                now.error = None;
+                current.error = None;
             }
         });
     }
@@ -127,7 +127,7 @@ impl Status {
     /// Records a successful connection. Returns whether it is this node's first.
     pub(crate) fn connected(&self) -> bool {
         let earlier = self.connections.fetch_add(1, Ordering::Relaxed);
-        self.change(State::Connected, |now| now.error = None);
+        self.change(State::Connected, |current| current.error = None);
         earlier == 0
     }
 
@@ -159,20 +159,20 @@ impl Status {
 
     /// Records a connection failure. Returns whether the error differs from the previous one.
     pub(crate) fn failed(&self, state: State, error: &str) -> bool {
-        self.change(state, |now| {
-            let is_news = now.error.as_deref() != Some(error);
-            now.error = Some(error.to_owned());
-            is_news
+        self.change(state, |current| {
+            let is_new = current.error.as_deref() != Some(error);
+            current.error = Some(error.to_owned());
+            is_new
         })
     }
 
-    fn change<R>(&self, state: State, change: impl FnOnce(&mut Now) -> R) -> R {
-        let mut now = self.now.lock();
-        if now.state != state || now.since_ms == 0 {
+    fn change<R>(&self, state: State, change: impl FnOnce(&mut ConnectionStatus) -> R) -> R {
+        let mut current = self.current.lock();
+        if current.state != state || current.since_ms == 0 {
             let since = SystemTime::now().duration_since(UNIX_EPOCH);
-            now.since_ms = since.map_or(0, |since| since.as_millis() as u64);
+            current.since_ms = since.map_or(0, |since| since.as_millis() as u64);
         }
-        now.state = state;
-        change(&mut now)
+        current.state = state;
+        change(&mut current)
     }
 }

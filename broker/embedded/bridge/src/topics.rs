@@ -6,14 +6,14 @@ pub(crate) const SHARE: &str = "$share/";
 
 /// The direction of a message through the bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum FlowDirection {
     /// From the peer to the local broker.
     In,
     /// From the local broker to the peer.
     Out,
 }
 
-impl Way {
+impl FlowDirection {
     pub(crate) fn opposite(self) -> Self {
         if self == Self::In { Self::Out } else { Self::In }
     }
@@ -22,14 +22,14 @@ impl Way {
 /// A mapping in one direction.
 #[derive(Clone, Debug)]
 struct Rule {
-    way: Way,
+    direction: FlowDirection,
     /// `$share/GROUP/`, or empty. It is part of the subscription, but not of the topics.
     share: String,
     topic: TopicConfig,
 }
 
 impl Rule {
-    fn new(way: Way, config: &TopicConfig) -> Self {
+    fn new(direction: FlowDirection, config: &TopicConfig) -> Self {
         let mut topic = config.clone();
         let [filter, local, remote] = [
             &mut topic.filter,
@@ -37,12 +37,12 @@ impl Rule {
             &mut topic.remote_prefix,
         ]
         .map(take_share);
-        let share = match way {
-            Way::In => filter.or(remote),
-            Way::Out => filter.filter(|_| config.direction == Direction::Out).or(local),
+        let share = match direction {
+            FlowDirection::In => filter.or(remote),
+            FlowDirection::Out => filter.filter(|_| config.direction == Direction::Out).or(local),
         };
         Self {
-            way,
+            direction,
             share: share.unwrap_or_default(),
             topic,
         }
@@ -52,7 +52,7 @@ impl Rule {
         format!(
             "{}{}{}",
             self.share,
-            prefixes(&self.topic, self.way).0,
+            prefixes(&self.topic, self.direction).0,
             self.topic.filter
         )
     }
@@ -75,23 +75,25 @@ pub(crate) struct Topics(Vec<Rule>);
 impl Topics {
     pub(crate) fn new(topics: &[TopicConfig]) -> Self {
         let rules = topics.iter().flat_map(|topic| {
-            let ways: &[Way] = match topic.direction {
-                Direction::Both => &[Way::In, Way::Out],
-                Direction::In => &[Way::In],
-                Direction::Out => &[Way::Out],
+            let directions: &[FlowDirection] = match topic.direction {
+                Direction::Both => &[FlowDirection::In, FlowDirection::Out],
+                Direction::In => &[FlowDirection::In],
+                Direction::Out => &[FlowDirection::Out],
             };
-            ways.iter().map(move |way| Rule::new(*way, topic))
+            directions
+                .iter()
+                .map(move |direction| Rule::new(*direction, topic))
         });
         Self(rules.collect())
     }
 
-    fn of(&self, way: Way) -> impl Iterator<Item = &Rule> {
-        self.0.iter().filter(move |rule| rule.way == way)
+    fn rules(&self, direction: FlowDirection) -> impl Iterator<Item = &Rule> {
+        self.0.iter().filter(move |rule| rule.direction == direction)
     }
 
     /// Whether the retained values of this subscription at the peer are reconciled.
     pub(crate) fn mirrors(&self, filter: &str) -> bool {
-        self.of(Way::In)
+        self.rules(FlowDirection::In)
             .any(|rule| rule.is_reconciled() && rule.subscription() == filter)
     }
 
@@ -109,32 +111,33 @@ impl Topics {
 
     /// Returns the remote topic that receives a local topic's retained value.
     pub(crate) fn retained_target(&self, local: &str) -> Option<String> {
-        let (target, rule) = self.find(Way::Out, local)?;
+        let (target, rule) = self.find(FlowDirection::Out, local)?;
         rule.is_reconciled().then_some(target)
     }
 
     /// The highest QoS that a local topic is forwarded with.
     pub(crate) fn outbound_qos(&self, local: &str) -> u8 {
-        self.find(Way::Out, local).map_or(0, |(_, rule)| rule.topic.qos)
+        self.find(FlowDirection::Out, local)
+            .map_or(0, |(_, rule)| rule.topic.qos)
     }
 
     /// Returns the remote topic from which a local topic gets its retained value, and the QoS.
     pub(crate) fn retained_source(&self, local: &str) -> Option<(String, u8)> {
-        self.of(Way::In).find_map(|Rule { topic, .. }| {
+        self.rules(FlowDirection::In).find_map(|Rule { topic, .. }| {
             let source = format!(
                 "{}{}",
                 topic.remote_prefix,
                 local.strip_prefix(&topic.local_prefix)?
             );
-            let (carried, rule) = self.find(Way::In, &source)?;
-            (carried == local && rule.is_reconciled()).then_some((source, rule.topic.qos))
+            let (mapped, rule) = self.find(FlowDirection::In, &source)?;
+            (mapped == local && rule.is_reconciled()).then_some((source, rule.topic.qos))
         })
     }
 
     /// Returns the distinct filters to subscribe to at the sending broker, each with its highest QoS.
-    pub(crate) fn filters(&self, way: Way) -> Vec<(String, u8)> {
+    pub(crate) fn filters(&self, direction: FlowDirection) -> Vec<(String, u8)> {
         let mut filters: Vec<(String, u8)> = Vec::new();
-        for rule in self.of(way) {
+        for rule in self.rules(direction) {
             let (filter, topic) = (rule.subscription(), &rule.topic);
             match filters.iter_mut().find(|(known, _)| *known == filter) {
                 Some((_, qos)) => *qos = topic.qos.max(*qos),
@@ -145,24 +148,28 @@ impl Topics {
     }
 
     /// Maps a topic to the other side, and returns whether the message may be retained there. `None` if no mapping applies.
-    pub(crate) fn carry(&self, way: Way, topic: &str) -> Option<(String, bool)> {
-        self.find(way, topic)
-            .map(|(carried, rule)| (carried, rule.topic.retain))
+    pub(crate) fn map_topic(&self, direction: FlowDirection, topic: &str) -> Option<(String, bool)> {
+        self.find(direction, topic)
+            .map(|(mapped, rule)| (mapped, rule.topic.retain))
     }
 
-    fn find(&self, way: Way, topic: &str) -> Option<(String, &Rule)> {
+    fn find(&self, direction: FlowDirection, topic: &str) -> Option<(String, &Rule)> {
         if topic.is_empty() || topic.contains(['+', '#', '\0']) {
             return None;
         }
-        self.of(way).find_map(|found @ Rule { topic: rule, .. }| {
-            let (from, to) = prefixes(rule, way);
-            let rest = topic.strip_prefix(from)?;
-            // Wildcards do not match a topic that starts with `$`.
-            let is_hidden = from.is_empty() && rest.starts_with('$') && rule.filter.starts_with(['+', '#']);
-            let carried = (!is_hidden && matches(rest, &rule.filter)).then(|| format!("{to}{rest}"))?;
-            let is_allowed = way == Way::Out || !carried.starts_with('$') || names_literally(rule, &carried);
-            (is_allowed && !carried.is_empty()).then_some((carried, found))
-        })
+        self.rules(direction)
+            .find_map(|found @ Rule { topic: rule, .. }| {
+                let (from, to) = prefixes(rule, direction);
+                let rest = topic.strip_prefix(from)?;
+                // Wildcards do not match a topic that starts with `$`.
+                let is_hidden =
+                    from.is_empty() && rest.starts_with('$') && rule.filter.starts_with(['+', '#']);
+                let mapped = (!is_hidden && matches(rest, &rule.filter)).then(|| format!("{to}{rest}"))?;
+                let is_allowed = direction == FlowDirection::Out
+                    || !mapped.starts_with('$')
+                    || names_literally(rule, &mapped);
+                (is_allowed && !mapped.is_empty()).then_some((mapped, found))
+            })
     }
 
     /// Whether the peer may ask local clients to respond on this topic.
@@ -178,10 +185,10 @@ fn names_literally(rule: &TopicConfig, topic: &str) -> bool {
 }
 
 /// Returns the topic prefixes at the sender and at the receiver.
-fn prefixes(topic: &TopicConfig, way: Way) -> (&str, &str) {
-    match way {
-        Way::In => (&topic.remote_prefix, &topic.local_prefix),
-        Way::Out => (&topic.local_prefix, &topic.remote_prefix),
+fn prefixes(topic: &TopicConfig, direction: FlowDirection) -> (&str, &str) {
+    match direction {
+        FlowDirection::In => (&topic.remote_prefix, &topic.local_prefix),
+        FlowDirection::Out => (&topic.local_prefix, &topic.remote_prefix),
     }
 }
 
@@ -202,13 +209,13 @@ pub(crate) fn matches(topic: &str, filter: &str) -> bool {
 /// Whether `text` is a valid MQTT filter: each wildcard fills an entire level, and `#` is last.
 pub fn is_filter(text: &str) -> bool {
     let mut levels = text.split('/').peekable();
-    let is_sound = |level: &str, is_last: bool| match level {
+    let is_valid_level = |level: &str, is_last: bool| match level {
         "#" => is_last,
         "+" => true,
         level => !level.contains(['+', '#', '\0']),
     };
     while let Some(level) = levels.next() {
-        if !is_sound(level, levels.peek().is_none()) {
+        if !is_valid_level(level, levels.peek().is_none()) {
             return false;
         }
     }
@@ -232,21 +239,27 @@ mod tests {
     #[test]
     fn prefixes_are_exchanged() {
         let topics = topics(Direction::Both, "a/#", ("here/", "there/"));
-        assert_eq!(topics.filters(Way::Out), [("here/a/#".to_owned(), 1)]);
-        assert_eq!(topics.filters(Way::In), [("there/a/#".to_owned(), 1)]);
-        let carried = |way, topic| topics.carry(way, topic).map(|(topic, _)| topic);
-        assert_eq!(carried(Way::Out, "here/a/b").as_deref(), Some("there/a/b"));
-        assert_eq!(carried(Way::In, "there/a").as_deref(), Some("here/a"));
-        assert_eq!(carried(Way::In, "here/a"), None);
+        assert_eq!(topics.filters(FlowDirection::Out), [("here/a/#".to_owned(), 1)]);
+        assert_eq!(topics.filters(FlowDirection::In), [("there/a/#".to_owned(), 1)]);
+        let mapped = |direction, topic| topics.map_topic(direction, topic).map(|(topic, _)| topic);
+        assert_eq!(
+            mapped(FlowDirection::Out, "here/a/b").as_deref(),
+            Some("there/a/b")
+        );
+        assert_eq!(mapped(FlowDirection::In, "there/a").as_deref(), Some("here/a"));
+        assert_eq!(mapped(FlowDirection::In, "here/a"), None);
     }
 
     #[test]
     fn a_share_is_part_of_the_subscription_only() {
         for (filter, remote) in [("$share/g/jobs/#", "far/"), ("jobs/#", "$share/g/far/")] {
             let topics = topics(Direction::Both, filter, ("", remote));
-            assert_eq!(topics.filters(Way::In)[0].0, "$share/g/far/jobs/#");
-            assert_eq!(topics.filters(Way::Out)[0].0, "jobs/#");
-            assert_eq!(topics.carry(Way::In, "far/jobs/1").unwrap().0, "jobs/1");
+            assert_eq!(topics.filters(FlowDirection::In)[0].0, "$share/g/far/jobs/#");
+            assert_eq!(topics.filters(FlowDirection::Out)[0].0, "jobs/#");
+            assert_eq!(
+                topics.map_topic(FlowDirection::In, "far/jobs/1").unwrap().0,
+                "jobs/1"
+            );
             assert_eq!(topics.retained_source("jobs/1"), None);
         }
     }
@@ -262,11 +275,14 @@ mod tests {
     }
 
     #[test]
-    fn each_way_has_its_own_topics() {
+    fn each_direction_has_its_own_topics() {
         let topics = topics(Direction::In, "#", ("", ""));
-        assert!(topics.filters(Way::Out).is_empty() && topics.carry(Way::Out, "a").is_none());
-        assert!(topics.carry(Way::In, "ü/b").is_some());
-        assert!(topics.carry(Way::In, "$SYS/b").is_none());
+        assert!(
+            topics.filters(FlowDirection::Out).is_empty()
+                && topics.map_topic(FlowDirection::Out, "a").is_none()
+        );
+        assert!(topics.map_topic(FlowDirection::In, "ü/b").is_some());
+        assert!(topics.map_topic(FlowDirection::In, "$SYS/b").is_none());
     }
 
     #[test]
@@ -280,7 +296,7 @@ mod tests {
         ] {
             let topics = topics(Direction::In, filter, (local, "far/"));
             assert_eq!(
-                topics.carry(Way::In, topic).is_some(),
+                topics.map_topic(FlowDirection::In, topic).is_some(),
                 expected,
                 "{local}{filter}"
             );
@@ -289,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_match_as_the_protocol_says() {
+    fn filter_matching_follows_the_mqtt_spec() {
         for (filter, topic, expected) in [
             ("a/+/c", "a/b/c", true),
             ("a/+/c", "a/b", false),

@@ -3,7 +3,7 @@
 
 use crc32c::crc32c;
 
-use crate::topics::Way;
+use crate::topics::FlowDirection;
 use crate::wire::Publish;
 
 const NAME: &str = "Bridge-Via";
@@ -23,20 +23,20 @@ pub(crate) struct Via(pub(crate) String);
 
 impl Via {
     /// Stamps a message, and removes the stamps that were copied from another one.
-    pub(crate) fn stamp(&self, way: Way, local_topic: &str, message: &mut Publish) -> Passed {
-        let own = self.value(way, local_topic, &message.payload);
+    pub(crate) fn stamp(&self, direction: FlowDirection, local_topic: &str, message: &mut Publish) -> Passed {
+        let own = self.value(direction, local_topic, &message.payload);
         let properties = &mut message.properties.get_or_insert_default().user_properties;
         let mut passed = Passed::Never;
         properties.retain(|(name, value)| {
             let stamps = (name == NAME).then(|| fields(value).zip(fields(&own))).flatten();
             let Some((old, new)) = stamps else { return true };
-            let [same_payload, same_topic, same_way, same_bridge] =
+            let [same_payload, same_topic, same_direction, same_bridge] =
                 std::array::from_fn(|at| old[at] == new[at]);
             if same_payload && same_bridge && same_topic {
                 passed = Passed::Unchanged;
                 return false;
             }
-            if same_payload && same_bridge && same_way && passed == Passed::Never {
+            if same_payload && same_bridge && same_direction && passed == Passed::Never {
                 passed = Passed::Renamed;
             }
             same_payload
@@ -50,14 +50,18 @@ impl Via {
         let properties = message.properties.iter().flat_map(|all| &all.user_properties);
         let last = properties.rev().find(|(name, _)| name == NAME);
         last.is_some_and(|(_, value)| {
-            *value == self.0 || *value == self.value(Way::In, topic, &message.payload)
+            *value == self.0 || *value == self.value(FlowDirection::In, topic, &message.payload)
         })
     }
 
-    fn value(&self, way: Way, topic: &str, payload: &[u8]) -> String {
-        let way = if way == Way::In { "in" } else { "out" };
+    fn value(&self, direction: FlowDirection, topic: &str, payload: &[u8]) -> String {
+        let direction = if direction == FlowDirection::In {
+            "in"
+        } else {
+            "out"
+        };
         format!(
-            "{}/{way}/{:x}/{:x}",
+            "{}/{direction}/{:x}/{:x}",
             self.0,
             crc32c(topic.as_bytes()),
             crc32c(payload)
@@ -82,24 +86,30 @@ mod tests {
             payload: "x".into(),
             ..Publish::default()
         };
-        assert_eq!(via.stamp(Way::In, "request", &mut request), Passed::Never);
+        assert_eq!(
+            via.stamp(FlowDirection::In, "request", &mut request),
+            Passed::Never
+        );
         assert!(via.is_from_peer("request", &request) && !via.is_from_peer("reply", &request));
-        for (way, topic, payload, expected) in [
-            (Way::Out, "request", "x", Passed::Unchanged),
-            (Way::In, "request", "x", Passed::Unchanged),
-            (Way::In, "ring/request", "x", Passed::Renamed),
-            (Way::Out, "reply", "x", Passed::Never),
-            (Way::Out, "request", "y", Passed::Never),
+        for (direction, topic, payload, expected) in [
+            (FlowDirection::Out, "request", "x", Passed::Unchanged),
+            (FlowDirection::In, "request", "x", Passed::Unchanged),
+            (FlowDirection::In, "ring/request", "x", Passed::Renamed),
+            (FlowDirection::Out, "reply", "x", Passed::Never),
+            (FlowDirection::Out, "request", "y", Passed::Never),
         ] {
             let mut next = Publish {
                 payload: payload.into(),
                 ..request.clone()
             };
-            assert_eq!(Via("other".into()).stamp(way, topic, &mut next), Passed::Never);
             assert_eq!(
-                via.stamp(way, topic, &mut next),
+                Via("other".into()).stamp(direction, topic, &mut next),
+                Passed::Never
+            );
+            assert_eq!(
+                via.stamp(direction, topic, &mut next),
                 expected,
-                "{way:?} {topic} {payload}"
+                "{direction:?} {topic} {payload}"
             );
         }
     }

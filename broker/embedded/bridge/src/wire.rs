@@ -14,22 +14,22 @@ pub(crate) const MAX_PACKET_BYTES: usize = 268_435_460;
 /// A packet from a broker.
 #[derive(Debug)]
 pub(crate) enum Packet {
-    Welcome(Welcome),
+    ConnAck(ConnAck),
     /// A CONNACK that refuses the connection, with its code and description.
     Refused(u8, String),
     Publish(Publish),
     Ack(Ack),
     /// The reason code of each filter.
-    Subscribed(Vec<u8>),
-    Unsubscribed,
-    Pong,
+    SubAck(Vec<u8>),
+    UnsubAck,
+    PingResp,
     /// A DISCONNECT, with its reason code and description.
-    Bye(Option<u8>, String),
+    Disconnect(Option<u8>, String),
 }
 
 /// A successful CONNACK, with the broker's limits.
 #[derive(Clone, Debug)]
-pub(crate) struct Welcome {
+pub(crate) struct ConnAck {
     pub(crate) session_present: bool,
     pub(crate) limits: Limits,
     /// The broker's Server Keep Alive in seconds, if it overrides the requested one.
@@ -76,7 +76,7 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    pub(crate) fn of(self, id: u16) -> Ack {
+    pub(crate) fn with_id(self, id: u16) -> Ack {
         Ack {
             step: self,
             id,
@@ -103,13 +103,13 @@ pub(crate) fn read(version: Version, input: &mut BytesMut) -> Result<Option<Pack
     let mut frame = input.split_to(size);
     let packet = match version {
         Version::V5 => v5::Packet::read(&mut frame, None)
-            .map(|packet| of_v5(packet, codes))
+            .map(|packet| from_v5(packet, codes))
             .map_err(|error| match error {
                 Error::InsufficientBytes(_) => "truncated packet; check that the peer supports MQTT 5".into(),
                 error => error.to_string(),
             }),
         Version::V3_1_1 => v4::Packet::read(&mut frame, MAX_PACKET_BYTES)
-            .map(|packet| of_v3(packet, codes.1))
+            .map(|packet| from_v3(packet, codes.1))
             .map_err(|error| error.to_string()),
     };
     match packet {
@@ -148,14 +148,14 @@ fn response(version: Version, kind: u8, body: &[u8]) -> Option<Packet> {
             id: u16::from_be_bytes([*high, *low]),
             code: rest.first().copied().unwrap_or_default(),
         }),
-        (9, [_, _, codes @ ..]) if version == Version::V3_1_1 => Packet::Subscribed(codes.to_vec()),
+        (9, [_, _, codes @ ..]) if version == Version::V3_1_1 => Packet::SubAck(codes.to_vec()),
         (9, [_, _, rest @ ..]) => {
             let (properties, rest) = varint(rest).ok()??;
-            Packet::Subscribed(rest.get(properties..)?.to_vec())
+            Packet::SubAck(rest.get(properties..)?.to_vec())
         }
-        (11, _) => Packet::Unsubscribed,
-        (14, []) => Packet::Bye(None, "disconnected".into()),
-        (14, [code]) => Packet::Bye(Some(*code), code_name(*code)),
+        (11, _) => Packet::UnsubAck,
+        (14, []) => Packet::Disconnect(None, "disconnected".into()),
+        (14, [code]) => Packet::Disconnect(Some(*code), code_name(*code)),
         _ => return None,
     })
 }
@@ -182,7 +182,7 @@ pub(crate) fn code_name(code: u8) -> String {
         return "server unavailable".into();
     }
     v5::DisconnectReasonCode::try_from(code)
-        .map_or_else(|_| format!("code {code}"), |code| words(&code, None))
+        .map_or_else(|_| format!("code {code}"), |code| describe_code(&code, None))
 }
 
 /// Combines length and checksum; 0 only for empty input. Digests are persisted, so this must not change.
@@ -192,70 +192,73 @@ pub(crate) fn digest(bytes: &[u8]) -> u64 {
 
 /// Converts an MQTT 5 packet. `codes` are the first two bytes of the body, which hold the reason codes of DISCONNECT and
 /// CONNACK.
-fn of_v5(packet: v5::Packet, codes: (Option<u8>, u8)) -> Option<Packet> {
+fn from_v5(packet: v5::Packet, codes: (Option<u8>, u8)) -> Option<Packet> {
     Some(match packet {
         v5::Packet::ConnAck(ack) if ack.code == v5::ConnectReturnCode::Success => {
-            let said = ack.properties.as_ref();
-            let usual = Limits::default();
-            Packet::Welcome(Welcome {
+            let properties = ack.properties.as_ref();
+            let defaults = Limits::default();
+            Packet::ConnAck(ConnAck {
                 session_present: ack.session_present,
                 limits: Limits {
-                    window: said
-                        .and_then(|said| said.receive_max)
-                        .map_or(usual.window, usize::from),
-                    packet_bytes: said
-                        .and_then(|said| said.max_packet_size)
-                        .map_or(usual.packet_bytes, |bytes| bytes as usize),
-                    qos: match said.and_then(|said| said.max_qos) {
+                    window: properties
+                        .and_then(|properties| properties.receive_max)
+                        .map_or(defaults.window, usize::from),
+                    packet_bytes: properties
+                        .and_then(|properties| properties.max_packet_size)
+                        .map_or(defaults.packet_bytes, |bytes| bytes as usize),
+                    qos: match properties.and_then(|properties| properties.max_qos) {
                         Some(0) => QoS::AtMostOnce,
                         Some(1) => QoS::AtLeastOnce,
-                        _ => usual.qos,
+                        _ => defaults.qos,
                     },
-                    retain: said.and_then(|said| said.retain_available) != Some(0),
-                    subscription_ids: said.and_then(|said| said.subscription_identifiers_available)
+                    retain: properties.and_then(|properties| properties.retain_available) != Some(0),
+                    subscription_ids: properties
+                        .and_then(|properties| properties.subscription_identifiers_available)
                         != Some(0),
                 },
-                keep_alive_s: said.and_then(|said| said.server_keep_alive),
+                keep_alive_s: properties.and_then(|properties| properties.server_keep_alive),
             })
         }
         v5::Packet::ConnAck(ack) => {
-            let reason = ack.properties.and_then(|said| said.reason_string);
-            Packet::Refused(codes.1, words(&ack.code, reason))
+            let reason = ack.properties.and_then(|properties| properties.reason_string);
+            Packet::Refused(codes.1, describe_code(&ack.code, reason))
         }
         v5::Packet::Publish(publish) => Packet::Publish(publish),
-        v5::Packet::PingResp(_) => Packet::Pong,
-        v5::Packet::Disconnect(bye) => {
-            let reason = bye.properties.and_then(|said| said.reason_string);
-            Packet::Bye(codes.0, words(&bye.reason_code, reason))
+        v5::Packet::PingResp(_) => Packet::PingResp,
+        v5::Packet::Disconnect(disconnect) => {
+            let reason = disconnect
+                .properties
+                .and_then(|properties| properties.reason_string);
+            Packet::Disconnect(codes.0, describe_code(&disconnect.reason_code, reason))
         }
         _ => return None,
     })
 }
 
 /// Formats a reason code's name as lower-case words, followed by the broker's reason string.
-fn words(code: &impl std::fmt::Debug, reason: Option<String>) -> String {
-    let mut words = String::new();
+fn describe_code(code: &impl std::fmt::Debug, reason: Option<String>) -> String {
+    let mut text = String::new();
     for letter in format!("{code:?}").chars() {
-        if letter.is_uppercase() && !words.is_empty() {
-            words.push(' ');
+        if letter.is_uppercase() && !text.is_empty() {
+            text.push(' ');
         }
-        words.extend(letter.to_lowercase());
+        text.extend(letter.to_lowercase());
     }
     match reason {
         // Escape it, because it ends up in a log line.
-        Some(reason) => format!("{words} ({})", reason.escape_debug()),
-        None => words,
+        Some(reason) => format!("{text} ({})", reason.escape_debug()),
+        None => text,
     }
 }
 
-fn of_v3(packet: v4::Packet, code: u8) -> Option<Packet> {
+fn from_v3(packet: v4::Packet, code: u8) -> Option<Packet> {
     Some(match packet {
-        v4::Packet::ConnAck(ack) if ack.code == v4::ConnectReturnCode::Success => Packet::Welcome(Welcome {
+        v4::Packet::ConnAck(ack) if ack.code == v4::ConnectReturnCode::Success => Packet::ConnAck(ConnAck {
             session_present: ack.session_present,
             limits: Limits::default(),
             keep_alive_s: None,
         }),
-        v4::Packet::ConnAck(ack) => Packet::Refused(code, words(&ack.code, None)),
+        v4::Packet::ConnAck(ack) => Packet::Refused(code, describe_code(&ack.code, None)),
         v4::Packet::Publish(publish) => Packet::Publish(Publish {
             dup: publish.dup,
             qos: qos(publish.qos as u8),
@@ -265,7 +268,7 @@ fn of_v3(packet: v4::Packet, code: u8) -> Option<Packet> {
             payload: publish.payload,
             properties: None,
         }),
-        v4::Packet::PingResp => Packet::Pong,
+        v4::Packet::PingResp => Packet::PingResp,
         _ => return None,
     })
 }
@@ -283,24 +286,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_packet_is_read_when_it_is_whole() {
+    fn a_packet_is_read_only_when_complete() {
         let mut input = BytesMut::from(&[0x40, 2, 0][..]);
         assert!(read(Version::V5, &mut input).unwrap().is_none());
         input.extend_from_slice(&[7]);
         let packet = read(Version::V5, &mut input).unwrap();
-        assert!(matches!(packet, Some(Packet::Ack(ack)) if ack == Step::Ack.of(7)));
+        assert!(matches!(packet, Some(Packet::Ack(ack)) if ack == Step::Ack.with_id(7)));
         assert!(input.is_empty());
     }
 
     #[test]
-    fn what_is_cut_off_inside_is_no_packet() {
+    fn a_truncated_body_is_an_error() {
         // CONNACK of 3.1.1, read as one of 5.
         let mut input = BytesMut::from(&[0x20, 2, 0, 1][..]);
         assert!(read(Version::V5, &mut input).is_err());
     }
 
     #[test]
-    fn a_goodbye_has_a_reason_or_none() {
+    fn disconnect_is_read_with_and_without_a_reason() {
         for (bytes, expected) in [
             (&[0xE0, 1, 0x8E][..], "session taken over"),
             (&[0xE0, 2, 0x8B, 0][..], "server shutting down"),
@@ -309,12 +312,12 @@ mod tests {
         ] {
             let packet = read(Version::V5, &mut BytesMut::from(bytes));
             assert!(
-                matches!(&packet, Ok(Some(Packet::Bye(_, why))) if why == expected),
+                matches!(&packet, Ok(Some(Packet::Disconnect(_, why))) if why == expected),
                 "{packet:?}"
             );
         }
-        let cut = read(Version::V5, &mut BytesMut::from(&[0xE0, 1][..]));
-        assert!(matches!(cut, Ok(None)));
+        let truncated = read(Version::V5, &mut BytesMut::from(&[0xE0, 1][..]));
+        assert!(matches!(truncated, Ok(None)));
     }
 
     #[test]
@@ -329,9 +332,9 @@ mod tests {
     }
 
     #[test]
-    fn codes_are_words() {
-        let words = words(&v5::ConnectReturnCode::BadUserNamePassword, Some("no\n".into()));
-        assert_eq!(words, "bad user name password (no\\n)");
+    fn reason_codes_are_formatted_as_words() {
+        let text = describe_code(&v5::ConnectReturnCode::BadUserNamePassword, Some("no\n".into()));
+        assert_eq!(text, "bad user name password (no\\n)");
     }
 
     proptest::proptest! {

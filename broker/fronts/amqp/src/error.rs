@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use front_common::{Close, Ended};
+use front_common::{Close, CommonClose};
 use mainstem_core::budget::Exhausted;
 use mainstem_queues::operations::OperationError;
 use mainstem_routing::is_transient;
@@ -11,7 +11,7 @@ use wire_amqp::{MethodId, ProtocolError, ReplyCode};
 /// Why a connection was closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CloseReason {
-    Ended(Ended),
+    Ended(CommonClose),
     /// The client sent `connection.close`.
     Closed,
     /// The client did not read its output within the write deadline.
@@ -20,12 +20,12 @@ pub enum CloseReason {
     OtherProtocol,
     /// The handshake failed or timed out, and the socket is closed without `connection.close`.
     Refused,
-    Told(Arc<Told>),
+    Exception(Arc<ConnectionException>),
 }
 
 /// The contents of `connection.close`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct ConnectionException {
     pub(crate) refusal: Refusal,
     /// The method that caused the error.
     pub(crate) method: MethodId,
@@ -50,12 +50,12 @@ impl Refusal {
         }
     }
 
-    pub(crate) fn not_implemented(what: &str) -> Self {
-        Self::new(ReplyCode::NOT_IMPLEMENTED, what)
+    pub(crate) fn not_implemented(feature: &str) -> Self {
+        Self::new(ReplyCode::NOT_IMPLEMENTED, feature)
     }
 
-    pub(crate) fn precondition(why: impl Into<String>) -> Self {
-        Self::new(ReplyCode::PRECONDITION_FAILED, why)
+    pub(crate) fn precondition(text: impl Into<String>) -> Self {
+        Self::new(ReplyCode::PRECONDITION_FAILED, text)
     }
 
     pub(crate) fn not_open() -> Self {
@@ -67,8 +67,8 @@ impl Refusal {
     }
 
     /// Turns the refusal into a connection error caused by `method`.
-    pub(crate) fn of(self, method: MethodId) -> CloseReason {
-        CloseReason::Told(Arc::new(Told {
+    pub(crate) fn close_connection(self, method: MethodId) -> CloseReason {
+        CloseReason::Exception(Arc::new(ConnectionException {
             refusal: self,
             method,
         }))
@@ -86,52 +86,55 @@ impl From<OperationError> for Refusal {
 }
 
 impl CloseReason {
-    pub(crate) fn told(code: ReplyCode, text: impl Into<String>) -> Self {
-        Refusal::new(code, text).of(MethodId::NONE)
+    pub(crate) fn exception(code: ReplyCode, text: impl Into<String>) -> Self {
+        Refusal::new(code, text).close_connection(MethodId::NONE)
     }
 
     /// The text for logs.
     pub fn name(&self) -> String {
         match self {
-            Self::Ended(Ended::Closed) => "client unexpectedly closed the connection".to_owned(),
-            Self::Ended(Ended::Read(why) | Ended::Write(why)) => why.clone(),
-            Self::Ended(Ended::Behind { .. }) => {
+            Self::Ended(CommonClose::Closed) => "client unexpectedly closed the connection".to_owned(),
+            Self::Ended(CommonClose::Read(text) | CommonClose::Write(text)) => text.clone(),
+            Self::Ended(CommonClose::SlowConsumer { .. }) => {
                 "pending bytes limit exceeded (limits.max_pending)".to_owned()
             }
             Self::Closed => "closed by the client".to_owned(),
             Self::WriteDeadline => "write timed out (amqp.write_deadline)".to_owned(),
             Self::OtherProtocol => "unsupported protocol header".to_owned(),
             Self::Refused => "handshake failed or timed out".to_owned(),
-            Self::Told(told) => told.refusal.to_string(),
+            Self::Exception(exception) => exception.refusal.to_string(),
         }
     }
 }
 
-impl From<Ended> for CloseReason {
-    fn from(ended: Ended) -> Self {
+impl From<CommonClose> for CloseReason {
+    fn from(ended: CommonClose) -> Self {
         Self::Ended(ended)
     }
 }
 
 impl From<Exhausted> for CloseReason {
     fn from(error: Exhausted) -> Self {
-        Self::told(ReplyCode::RESOURCE_ERROR, error.to_string())
+        Self::exception(ReplyCode::RESOURCE_ERROR, error.to_string())
     }
 }
 
 impl From<ProtocolError> for CloseReason {
     fn from(error: ProtocolError) -> Self {
-        Refusal::new(error.code, error.what).of(error.method)
+        Refusal::new(error.code, error.what).close_connection(error.method)
     }
 }
 
 impl Close for CloseReason {
-    fn is_heard(&self) -> bool {
-        matches!(self, Self::Told(_) | Self::OtherProtocol | Self::Closed)
+    fn expects_client_to_read(&self) -> bool {
+        matches!(self, Self::Exception(_) | Self::OtherProtocol | Self::Closed)
     }
 
     fn is_slow_consumer(&self) -> bool {
-        matches!(self, Self::Ended(Ended::Behind { .. }) | Self::WriteDeadline)
+        matches!(
+            self,
+            Self::Ended(CommonClose::SlowConsumer { .. }) | Self::WriteDeadline
+        )
     }
 
     fn websocket(&self) -> (u16, &'static str) {

@@ -12,7 +12,7 @@ use wire_amqp::ReplyCode;
 use crate::config::{AmqpConfig, DEFAULT_PORT, DEFAULT_TLS_PORT};
 use crate::connection::Connection;
 use crate::connection::dispatch::Session;
-use crate::consume::get::Returning;
+use crate::consume::get::RecentRequeues;
 use crate::error::CloseReason;
 use crate::publish::authorization;
 
@@ -20,7 +20,7 @@ pub type Front = front_queues::Front<Session>;
 
 #[derive(Default)]
 pub struct State {
-    pub(crate) returning: Returning,
+    pub(crate) returning: RecentRequeues,
     pub(crate) channel_errors: AtomicU64,
     /// Messages that were not routed to any queue.
     pub(crate) unroutable: AtomicU64,
@@ -62,12 +62,12 @@ impl Protocol for Session {
         consumers::recheck(connection).map_err(|denied| authorization::refused(connection, &denied).text)
     }
 
-    fn revoked(why: String) -> CloseReason {
-        CloseReason::told(ReplyCode::CONNECTION_FORCED, why)
+    fn revoked(text: String) -> CloseReason {
+        CloseReason::exception(ReplyCode::CONNECTION_FORCED, text)
     }
 
     fn stopping() -> CloseReason {
-        let why = "broker forced connection closure with reason 'shutdown'";
-        CloseReason::told(ReplyCode::CONNECTION_FORCED, why)
+        let text = "broker forced connection closure with reason 'shutdown'";
+        CloseReason::exception(ReplyCode::CONNECTION_FORCED, text)
     }
 }

@@ -44,8 +44,8 @@ impl Error {
     }
 
     /// A frontend sent something that its client cannot read.
-    pub(crate) fn malformed(why: impl std::fmt::Display) -> Self {
-        Kind::Unavailable.with(format!("unexpected response from the broker: {why}"))
+    pub(crate) fn malformed(reason: impl std::fmt::Display) -> Self {
+        Kind::Unavailable.with(format!("unexpected response from the broker: {reason}"))
     }
 }
 

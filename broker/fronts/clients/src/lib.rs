@@ -21,7 +21,7 @@ use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_net::Pipe;
 use mainstem_routing::Router;
-use mainstem_streams::{Guest, Streams};
+use mainstem_streams::{ClientOnlyNode, Streams};
 
 pub use error::{Error, Kind, Result};
 pub use message::{Headers, Inbox, Message, Verdict, buffer_limit, held_bytes};
@@ -44,10 +44,10 @@ pub struct Clients {
     pub streams: ArcSwapOption<Streams>,
     pub router: ArcSwapOption<Router>,
     /// Set only on a client-only node, which stores no streams.
-    pub guest: ArcSwapOption<Guest>,
+    pub client_only: ArcSwapOption<ClientOnlyNode>,
 }
 
-async fn in_time<T>(operation: impl Future<Output = Result<T>>) -> Result<T> {
+async fn with_timeout<T>(operation: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::time::timeout(TIMEOUT, operation).await?
 }
 
@@ -55,9 +55,9 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn check_length(what: &str, length: usize, limit: usize) -> Result<()> {
+fn check_length(field: &str, length: usize, limit: usize) -> Result<()> {
     match length > limit {
-        true => Err(Kind::Invalid.with(format!("{what} is longer than {limit} bytes"))),
+        true => Err(Kind::Invalid.with(format!("{field} is longer than {limit} bytes"))),
         false => Ok(()),
     }
 }

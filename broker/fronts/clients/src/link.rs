@@ -10,7 +10,7 @@ use mainstem_net::Pipe;
 use crate::{Connector, Kind, Result, TIMEOUT};
 
 /// Maximum unconfirmed publishes per client.
-pub(crate) const WINDOW: u64 = 1024;
+pub(crate) const MAX_UNCONFIRMED: u64 = 1024;
 
 pub(crate) struct Link {
     pub(crate) pipe: Pipe,

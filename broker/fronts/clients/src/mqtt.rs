@@ -14,8 +14,8 @@ use rumqttc::v5::mqttbytes::{self, QoS};
 use tokio::time::{Instant, timeout_at};
 use wire_mqtt::ReasonCode;
 
-use crate::link::{Link, WINDOW};
-use crate::{Clients, Error, Inbox, Kind, Message, Result, Verdict, check_length, in_time, text};
+use crate::link::{Link, MAX_UNCONFIRMED};
+use crate::{Clients, Error, Inbox, Kind, Message, Result, Verdict, check_length, text, with_timeout};
 
 // First byte of each packet type's fixed header.
 const CONNACK: u8 = 0x20;
@@ -65,7 +65,7 @@ pub struct Client {
     window: u64,
     last_id: u16,
     /// Number of packets that await a response. `refusal` holds the first error among the responses.
-    awaited: u64,
+    pending_responses: u64,
     refusal: Option<Error>,
     /// Unacknowledged deliveries by packet ID, each with the packet type that acknowledges it. MQTT cannot requeue, so this
     /// client redelivers locally.
@@ -85,9 +85,9 @@ impl Client {
             client_id: options.client_id.to_owned(),
             session_present: false,
             max_qos: 2,
-            window: WINDOW,
+            window: MAX_UNCONFIRMED,
             last_id: 0,
-            awaited: 0,
+            pending_responses: 0,
             refusal: None,
             unsettled: HashMap::new(),
             ping: None,
@@ -184,7 +184,7 @@ impl Client {
                     });
                 }
             } else if let Some((packet, _)) = self.unsettled.remove(&id) {
-                self.answer(packet, id.to_be_bytes());
+                self.send_ack(packet, id.to_be_bytes());
             }
         }
         self.confirm().await
@@ -193,7 +193,7 @@ impl Client {
     /// Disconnects without publishing the will. Dropping the client publishes it.
     pub async fn disconnect(&mut self) {
         self.link.pipe.write(&[DISCONNECT, 0]);
-        while in_time(self.link.fill()).await.is_ok() {
+        while with_timeout(self.link.fill()).await.is_ok() {
             self.link.input.clear();
         }
     }
@@ -224,13 +224,13 @@ impl Client {
             (PUBACK | PUBREC, &[_, _, code @ 0x80..=0xFF, ..])
             | (SUBACK | UNSUBACK, &[.., code @ 0x80..=0xFF]) => {
                 self.refusal.get_or_insert(refusal(code));
-                self.answered();
+                self.on_response();
             }
-            (PUBREC, &[high, low, ..]) => self.answer(PUBREL, [high, low]),
-            (PUBREL, &[high, low, ..]) => self.answer(PUBCOMP, [high, low]),
-            (PUBACK | PUBCOMP | SUBACK | UNSUBACK | PINGRESP, _) => self.answered(),
+            (PUBREC, &[high, low, ..]) => self.send_ack(PUBREL, [high, low]),
+            (PUBREL, &[high, low, ..]) => self.send_ack(PUBCOMP, [high, low]),
+            (PUBACK | PUBCOMP | SUBACK | UNSUBACK | PINGRESP, _) => self.on_response(),
             _ => match Packet::read(&mut packet, None).map_err(Error::malformed)? {
-                Packet::ConnAck(ack) => self.connected(ack),
+                Packet::ConnAck(ack) => self.on_connack(ack),
                 Packet::Publish(publish) => self.deliver(publish),
                 _ => {}
             },
@@ -238,12 +238,15 @@ impl Client {
         Ok(())
     }
 
-    fn connected(&mut self, ack: v5::ConnAck) {
-        self.answered();
+    fn on_connack(&mut self, ack: v5::ConnAck) {
+        self.on_response();
         self.session_present = ack.session_present;
         let Some(properties) = ack.properties else { return };
         self.max_qos = properties.max_qos.unwrap_or(2);
-        self.window = properties.receive_max.map_or(WINDOW, u64::from).min(WINDOW);
+        self.window = properties
+            .receive_max
+            .map_or(MAX_UNCONFIRMED, u64::from)
+            .min(MAX_UNCONFIRMED);
         let interval = properties
             .server_keep_alive
             .filter(|seconds| *seconds > 0)
@@ -280,19 +283,19 @@ impl Client {
         if publish.qos != QoS::AtMostOnce {
             message.tag = Some(publish.pkid.into());
             message.charge();
-            let answer = if publish.qos == QoS::AtLeastOnce {
+            let ack_type = if publish.qos == QoS::AtLeastOnce {
                 PUBACK
             } else {
                 PUBREC
             };
-            self.unsettled.insert(publish.pkid, (answer, message.clone()));
+            self.unsettled.insert(publish.pkid, (ack_type, message.clone()));
         }
         self.inbox.push(message);
     }
 
     async fn wait_below(&mut self, limit: u64) -> Result<()> {
-        in_time(async {
-            while self.awaited >= limit {
+        with_timeout(async {
+            while self.pending_responses >= limit {
                 self.receive().await?;
             }
             self.refusal.take().map_or(Ok(()), Err)
@@ -300,17 +303,17 @@ impl Client {
         .await
     }
 
-    fn write(&mut self, packet: &[u8], is_answered: bool) {
+    fn write(&mut self, packet: &[u8], expects_response: bool) {
         self.link.pipe.write(packet);
-        self.awaited += u64::from(is_answered);
+        self.pending_responses += u64::from(expects_response);
     }
 
-    fn answer(&self, packet: u8, [high, low]: [u8; 2]) {
+    fn send_ack(&self, packet: u8, [high, low]: [u8; 2]) {
         self.link.pipe.write(&[packet, 2, high, low]);
     }
 
-    fn answered(&mut self) {
-        self.awaited = self.awaited.saturating_sub(1);
+    fn on_response(&mut self) {
+        self.pending_responses = self.pending_responses.saturating_sub(1);
     }
 
     fn next_id(&mut self) -> u16 {
@@ -381,14 +384,14 @@ impl Publish<'_> {
     fn to_will(self, delay_s: u32) -> Result<v5::LastWill> {
         check_field(self.payload)?;
         let packet = self.to_packet()?;
-        let properties = packet.properties.map(|of| v5::LastWillProperties {
+        let properties = packet.properties.map(|props| v5::LastWillProperties {
             delay_interval: Some(delay_s),
             payload_format_indicator: None,
-            message_expiry_interval: of.message_expiry_interval,
-            content_type: of.content_type,
-            response_topic: of.response_topic,
-            correlation_data: of.correlation_data,
-            user_properties: of.user_properties,
+            message_expiry_interval: props.message_expiry_interval,
+            content_type: props.content_type,
+            response_topic: props.response_topic,
+            correlation_data: props.correlation_data,
+            user_properties: props.user_properties,
         });
         Ok(v5::LastWill {
             topic: packet.topic,

@@ -7,14 +7,14 @@ use front_common::embedded::Embedded;
 use mainstem_core::address;
 use mainstem_core::auth::Principal;
 
-use crate::link::{Link, WINDOW};
-use crate::{Clients, Error, Headers, Inbox, Kind, Message, Result, Verdict, in_time, text};
+use crate::link::{Link, MAX_UNCONFIRMED};
+use crate::{Clients, Error, Headers, Inbox, Kind, Message, Result, Verdict, text, with_timeout};
 
 pub struct Client {
     link: Link,
     pub inbox: Inbox,
     /// Number of frames that await a receipt.
-    awaited: u64,
+    pending_receipts: u64,
     last_tag: u64,
     /// The `ack` headers, by tag.
     unsettled: HashMap<u64, String>,
@@ -27,7 +27,7 @@ impl Client {
         let mut client = Self {
             link,
             inbox: Inbox::default(),
-            awaited: 1,
+            pending_receipts: 1,
             last_tag: 0,
             unsettled: HashMap::new(),
         };
@@ -47,7 +47,7 @@ impl Client {
         headers: &[(String, String)],
         payload: &[u8],
     ) -> Result<()> {
-        self.wait(WINDOW).await?;
+        self.wait(MAX_UNCONFIRMED).await?;
         self.link.writable().await?;
         self.send(
             "SEND",
@@ -118,7 +118,7 @@ impl Client {
         match &*frame.command {
             "ERROR" => return Err(refusal(&frame.take("message").unwrap_or_default())),
             "MESSAGE" => self.deliver(frame),
-            _ => self.awaited = self.awaited.saturating_sub(1),
+            _ => self.pending_receipts = self.pending_receipts.saturating_sub(1),
         }
         Ok(())
     }
@@ -178,13 +178,13 @@ impl Client {
         self.link
             .pipe
             .write(&[head.as_bytes(), b"\n", body, b"\0"].concat());
-        self.awaited += 1;
+        self.pending_receipts += 1;
         Ok(())
     }
 
     async fn wait(&mut self, at_most: u64) -> Result<()> {
-        in_time(async {
-            while self.awaited > at_most {
+        with_timeout(async {
+            while self.pending_receipts > at_most {
                 self.receive().await?;
             }
             Ok(())
@@ -301,13 +301,13 @@ fn refusal(message: &str) -> Error {
         (Kind::Rejected, &["failed to"]),
     ];
     // Ignore the quoted part, which came from the client.
-    let own = match message.find('"').zip(message.rfind('"')) {
+    let unquoted = match message.find('"').zip(message.rfind('"')) {
         Some((first, last)) => [&message[..first], &message[last..]].concat(),
         None => message.to_owned(),
     };
     let found = PHRASES
         .iter()
-        .find(|(_, phrases)| phrases.iter().any(|phrase| own.contains(phrase)));
+        .find(|(_, phrases)| phrases.iter().any(|phrase| unquoted.contains(phrase)));
     found.map_or(Kind::Invalid, |(kind, _)| *kind).with(message)
 }
 
@@ -319,14 +319,14 @@ mod tests {
     fn every_short_text_survives_escaping() {
         for number in 0..7_usize.pow(4) {
             let text: String = (0..4)
-                .map(|place| ['\\', '\n', '\r', ':', 'n', 'r', 'c'][number / 7_usize.pow(place) % 7])
+                .map(|position| ['\\', '\n', '\r', ':', 'n', 'r', 'c'][number / 7_usize.pow(position) % 7])
                 .collect();
             assert_eq!(unescape(&escape(&text)), text);
         }
     }
 
     #[test]
-    fn a_name_does_not_decide_the_kind_of_an_error() {
+    fn quoted_names_do_not_affect_error_classification() {
         assert_eq!(
             refusal(r#"queue "permission denied" not found"#).kind,
             Kind::NotFound

@@ -16,15 +16,15 @@ use crate::local::{Local, Pair};
 use crate::session::{Front, Session};
 
 /// Interval between checks for remaining connections.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A frontend's running accept loops.
-pub struct Accepting {
+pub struct AcceptLoops {
     accepting: watch::Sender<bool>,
     listeners: Vec<JoinHandle<io::Result<()>>>,
 }
 
-impl Default for Accepting {
+impl Default for AcceptLoops {
     fn default() -> Self {
         Self {
             accepting: watch::Sender::new(true),
@@ -33,7 +33,7 @@ impl Default for Accepting {
     }
 }
 
-impl Accepting {
+impl AcceptLoops {
     /// Starts accepting connections for a frontend. Call it on the runtime that runs handshakes, after the workers have started.
     pub fn add<S: Session>(
         &mut self,
@@ -44,11 +44,11 @@ impl Accepting {
     ) {
         let front = Arc::clone(front);
         let sink = move |accepted: Accepted<S::Greeting>| hand_over::<S>(&front, accepted);
-        self.add_to(listener, security, greeter, sink);
+        self.add_with_sink(listener, security, greeter, sink);
     }
 
     /// Like [`add`](Self::add), for a frontend that does not use workers. `sink` receives each connection and must not block.
-    pub fn add_to<G: Greeter>(
+    pub fn add_with_sink<G: Greeter>(
         &mut self,
         listener: Listener,
         security: &SharedSecurity,
@@ -86,13 +86,13 @@ pub(crate) fn on_worker<S: Session>(
     front: &Arc<S::Front>,
     start: impl FnOnce(&Rc<Local<S>>) + Send + 'static,
 ) {
-    front.open().one_more();
+    front.connection_count().increment();
     let (front, node) = (Arc::clone(front), front.node());
     node.call(node.assign(), move |worker| match Local::<S>::current() {
         Some(local) => start(&local),
         None => {
             worker.node().release(worker.index());
-            front.open().one_less();
+            front.connection_count().decrement();
         }
     });
 }
@@ -111,9 +111,9 @@ where
 {
     let reason = reason.clone();
     let close = move |_: &_| open_pairs::<S>().for_each(|pair| pair.connection.close(reason.clone()));
-    front.node().ask_all(close).await;
+    front.node().query_workers(close).await;
     // A second round trip to the workers lets the woken connection tasks run.
-    front.node().ask_all(|_| ()).await;
+    front.node().query_workers(|_| ()).await;
 }
 
 /// Closes up to `count` connections of a frontend, and returns how many were closed.
@@ -134,13 +134,13 @@ where
         }
         closed
     };
-    front.node().ask_all(close).await.into_iter().sum()
+    front.node().query_workers(close).await.into_iter().sum()
 }
 
 /// Waits until all connections are closed, or until `timeout` elapses.
-pub async fn gone(front: &impl Front, timeout: Duration) {
+pub async fn wait_until_closed(front: &impl Front, timeout: Duration) {
     let deadline = Instant::now() + timeout;
-    while front.open().count() > 0 && Instant::now() < deadline {
-        tokio::time::sleep(LOOK).await;
+    while front.connection_count().count() > 0 && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -8,7 +8,7 @@ use mainstem_core::auth::{AuthError, Connected, Principal};
 use mainstem_net::{Pipe, Transport};
 use parking_lot::Mutex;
 
-use crate::{Connection, Facts, Session};
+use crate::{Connection, ConnectionInfo, Session};
 
 /// Out-of-band settings that an in-process client passes to its frontend.
 pub struct Embedded {
@@ -33,7 +33,7 @@ impl Embedded {
     }
 }
 
-impl Facts {
+impl ConnectionInfo {
     /// As [`Principal::connect`]. An embedded client's own connection, if it has one, is counted instead of this one.
     ///
     /// # Errors
@@ -66,7 +66,7 @@ pub fn connect_from<S: Session>(
     embedded: Option<Arc<Embedded>>,
 ) -> Pipe {
     let [client, server] = Pipe::pair();
-    let facts = Facts {
+    let facts = ConnectionInfo {
         peer,
         start: Instant::now(),
         started_at: SystemTime::now(),
@@ -76,7 +76,7 @@ pub fn connect_from<S: Session>(
         embedded,
     };
     crate::accept::on_worker::<S>(front, move |local| {
-        Connection::serve(local, Transport::of_pipe(server), facts, None, Vec::new());
+        Connection::serve(local, Transport::from_pipe(server), facts, None, Vec::new());
     });
     client
 }

@@ -6,9 +6,9 @@
 
 pub mod accept;
 
-pub mod census;
+pub mod admin_endpoint;
 mod connection;
-pub mod desk;
+pub mod connection_registry;
 pub mod embedded;
 mod local;
 pub mod login;
@@ -18,10 +18,10 @@ mod session;
 mod step;
 mod timers;
 
-pub use accept::Accepting;
-pub use connection::{Connection, Facts};
+pub use accept::AcceptLoops;
+pub use connection::{Connection, ConnectionInfo};
 pub use local::{Local, Pair, conn as local_conn};
 pub use mainstem_core::address;
-pub use session::{Close, Ended, Front, Hearing, Open, Progress, Session};
-pub use step::{Step, Then};
+pub use session::{Close, CommonClose, ConnectionCount, Front, InputDrain, Progress, Session};
+pub use step::{Continuation, Step};
 pub use timers::Timers;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use mainstem_core::account::AccountId;
 use mainstem_core::{Conn, Worker};
 
-use crate::census::Totals;
 use crate::connection::Connection;
+use crate::connection_registry::Totals;
 use crate::session::Session;
 use crate::timers::Timers;
 
@@ -37,7 +37,7 @@ pub struct Local<S: Session> {
     pub worker: Rc<Worker>,
     pub front: Arc<S::Front>,
     /// Protocol-specific per-worker state.
-    pub own: S::Own,
+    pub state: S::WorkerState,
     pub timers: Timers,
     /// Shared by all of the frontend's connections on this worker.
     pub read_buffer: RefCell<Box<[u8]>>,
@@ -45,7 +45,7 @@ pub struct Local<S: Session> {
     pub plain: RefCell<Vec<u8>>,
     pub(crate) pairs: RefCell<HashMap<u64, Pair<S>>>,
     /// The traffic of closed connections.
-    pub(crate) past: RefCell<HashMap<AccountId, Totals>>,
+    pub(crate) closed_totals: RefCell<HashMap<AccountId, Totals>>,
 }
 
 thread_local! {
@@ -65,12 +65,12 @@ impl<S: Session> Local<S> {
         let local = Rc::new(Self {
             worker: Rc::clone(worker),
             front: Arc::clone(front),
-            own: S::Own::default(),
+            state: S::WorkerState::default(),
             timers: Timers::default(),
             read_buffer: RefCell::new(vec![0; READ_BYTES].into_boxed_slice()),
             plain: RefCell::default(),
             pairs: RefCell::default(),
-            past: RefCell::default(),
+            closed_totals: RefCell::default(),
         });
         tokio::task::spawn_local(watch_timers(Rc::clone(&local)));
         WORKER.set(Rc::downgrade(worker));
@@ -80,7 +80,7 @@ impl<S: Session> Local<S> {
     /// The frontend's state on this thread. `None` on non-worker threads, or before `install`.
     pub fn current() -> Option<Rc<Self>> {
         let local = LOCALS.with_borrow(|locals| {
-            let found = locals.iter().find(|(of, _)| *of == TypeId::of::<S>());
+            let found = locals.iter().find(|(type_id, _)| *type_id == TypeId::of::<S>());
             found.map(|(_, local)| Rc::clone(local))
         });
         local.and_then(|local| local.downcast().ok())
@@ -99,7 +99,7 @@ impl<S: Session> Local<S> {
             traffic: connection.traffic(&conn),
             core: conn.traffic(),
         };
-        self.past
+        self.closed_totals
             .borrow_mut()
             .entry(conn.account())
             .or_default()

@@ -9,7 +9,7 @@ use mainstem_core::auth::{
 use mainstem_net::config::TlsConfig;
 use mainstem_net::tls::TlsInfo;
 
-use crate::connection::Facts;
+use crate::connection::ConnectionInfo;
 use crate::ports::Ports;
 
 /// The properties of a client's connection that affect authentication.
@@ -28,7 +28,7 @@ pub struct Endpoint<'a> {
 
 impl<'a> Ports<'a> {
     /// The endpoint of a connection on a worker. `types` are the connection types without and with WebSocket.
-    pub fn endpoint(&self, types: [&'static str; 2], facts: &'a Facts) -> Endpoint<'a> {
+    pub fn endpoint(&self, types: [&'static str; 2], facts: &'a ConnectionInfo) -> Endpoint<'a> {
         let tls = facts.tls.as_deref();
         match self.websocket.filter(|_| facts.ws.is_some()) {
             Some(websocket) => Endpoint {
@@ -71,16 +71,16 @@ impl Endpoint<'_> {
     }
 
     /// As [`Access::authenticate`], with the client certificate and the listener's rules.
-    pub fn authenticate(&self, access: &Arc<Access>, label: &str, shown: Credentials<'_>) -> Login {
+    pub fn authenticate(&self, access: &Arc<Access>, label: &str, credentials: Credentials<'_>) -> Login {
         match self.embedded {
             Some(principal) => Login::Done(access.renew(principal)),
-            None => access.authenticate(label, &self.complete(&access.users(), shown)),
+            None => access.authenticate(label, &self.complete_credentials(&access.users(), credentials)),
         }
     }
 
     /// As [`Access::implicit`].
     pub fn implicit(&self, access: &Access) -> Option<Principal> {
-        access.implicit(&self.complete(&access.users(), Credentials::default()))
+        access.implicit(&self.complete_credentials(&access.users(), Credentials::default()))
     }
 
     /// As [`Access::recheck`]; a client certificate must also still be pinned, if any are.
@@ -107,16 +107,20 @@ impl Endpoint<'_> {
                 .is_some_and(|peer| pins.contains(&peer.spki_sha256))
     }
 
-    fn complete<'c>(&self, users: &'c Authenticator, mut shown: Credentials<'c>) -> Credentials<'c> {
+    fn complete_credentials<'c>(
+        &self,
+        users: &'c Authenticator,
+        mut credentials: Credentials<'c>,
+    ) -> Credentials<'c> {
         if self.maps_certificates() {
             let peer = self.tls.and_then(|tls| tls.peer.as_ref());
             let user = peer.and_then(|peer| peer.user(|name| users.find(name), users.distinguished_names()));
-            shown.certificate = user.map_or(Certificate::Nobody, Certificate::User);
+            credentials.certificate = user.map_or(Certificate::UnknownUser, Certificate::User);
         }
         Credentials {
             connection_type: self.connection_type,
             refuses_anonymous: self.refuses_anonymous,
-            ..shown
+            ..credentials
         }
     }
 }

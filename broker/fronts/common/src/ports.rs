@@ -8,7 +8,7 @@ use mainstem_net::config::{ListenAddr, TlsConfig, WebsocketConfig};
 use mainstem_net::{Accepted, Listener, Security, SharedSecurity};
 use tokio::sync::Semaphore;
 
-use crate::accept::{Accepting, hand_over};
+use crate::accept::{AcceptLoops, hand_over};
 use crate::session::Session;
 
 /// A frontend's listener configuration.
@@ -42,7 +42,7 @@ pub enum StartError {
 }
 
 /// Bound sockets that are not accepting yet.
-pub struct Bound {
+pub struct BoundPorts {
     clients: Vec<Listener>,
     security: SharedSecurity,
     websocket: Option<(Listener, SharedSecurity)>,
@@ -50,7 +50,7 @@ pub struct Bound {
 
 /// The addresses that the listeners are bound to.
 #[derive(Clone, Debug, Default)]
-pub struct Listening {
+pub struct ListenAddrs {
     pub client: Option<SocketAddr>,
     pub websocket: Option<SocketAddr>,
     /// The `tls.plaintext_port` addresses of the two listeners.
@@ -58,8 +58,8 @@ pub struct Listening {
     pub websocket_plaintext: Option<SocketAddr>,
 }
 
-impl Listening {
-    pub fn of(client: Option<&Listener>, websocket: Option<&Listener>) -> Self {
+impl ListenAddrs {
+    pub fn new(client: Option<&Listener>, websocket: Option<&Listener>) -> Self {
         Self {
             client: client.map(Listener::local_addr),
             websocket: websocket.map(Listener::local_addr),
@@ -73,11 +73,11 @@ impl Listening {
 pub struct OpenPorts {
     security: SharedSecurity,
     websocket: Option<SharedSecurity>,
-    accepting: Accepting,
+    accepting: AcceptLoops,
 }
 
 /// Loaded TLS and WebSocket settings for both listeners.
-pub struct Securities {
+pub struct ListenerSecurity {
     clients: Security,
     websocket: Option<Security>,
 }
@@ -88,7 +88,7 @@ impl Ports<'_> {
     ///
     /// # Errors
     /// A configured address is in use or not local, or a certificate is unusable.
-    pub fn bind(&self, is_public: bool, places: &Arc<Semaphore>) -> Result<Option<Bound>, StartError> {
+    pub fn bind(&self, is_public: bool, permits: &Arc<Semaphore>) -> Result<Option<BoundPorts>, StartError> {
         let port = self.port.unwrap_or(self.default_port);
         let (host, other) = match (self.host, is_public) {
             (Some(host), _) => (host, None),
@@ -111,21 +111,21 @@ impl Ports<'_> {
         let plaintext = first.plaintext_addr().map(|addr| addr.port());
         // Binding `::1` fails on a machine without IPv6, which is fine.
         let other = other.and_then(|host| self.listen(host, first.local_addr().port(), plaintext).ok());
-        let securities = self.securities()?;
+        let securities = self.load_security()?;
         let websocket = match (self.websocket, securities.websocket) {
             (Some(websocket), Some(security)) => {
                 let ListenAddr { host, port } = &websocket.listen;
                 let plaintext = websocket.tls.as_ref().and_then(|tls| tls.plaintext_port);
                 Some((
-                    self.listen(host, *port, plaintext)?.within(places),
+                    self.listen(host, *port, plaintext)?.with_limit(permits),
                     security.shared(),
                 ))
             }
             _ => None,
         };
         let clients = [Some(first), other].into_iter().flatten();
-        Ok(Some(Bound {
-            clients: clients.map(|listener| listener.within(places)).collect(),
+        Ok(Some(BoundPorts {
+            clients: clients.map(|listener| listener.with_limit(permits)).collect(),
             security: securities.clients.shared(),
             websocket,
         }))
@@ -148,7 +148,7 @@ impl Ports<'_> {
     ///
     /// # Errors
     /// A certificate is unusable.
-    pub fn securities(&self) -> Result<Securities, StartError> {
+    pub fn load_security(&self) -> Result<ListenerSecurity, StartError> {
         let websocket = self.websocket.map(|websocket| {
             let mut security = Security::with_websocket(websocket)?;
             if let Some(websocket) = &mut security.websocket {
@@ -156,7 +156,7 @@ impl Ports<'_> {
             }
             Ok::<_, StartError>(security)
         });
-        Ok(Securities {
+        Ok(ListenerSecurity {
             clients: match self.tls {
                 Some(tls) => Security::with_tls(tls, false)?,
                 None => Security::default(),
@@ -166,9 +166,9 @@ impl Ports<'_> {
     }
 }
 
-impl Bound {
-    pub fn listening(&self) -> Listening {
-        Listening::of(
+impl BoundPorts {
+    pub fn listening(&self) -> ListenAddrs {
+        ListenAddrs::new(
             self.clients.first(),
             self.websocket.as_ref().map(|(listener, _)| listener),
         )
@@ -177,17 +177,17 @@ impl Bound {
     /// Starts accepting connections. Call it on the runtime that runs handshakes, after the workers have started.
     pub fn open<S: Session<Greeting = ()>>(self, front: &Arc<S::Front>) -> OpenPorts {
         let front = Arc::clone(front);
-        self.open_to(move |accepted| hand_over::<S>(&front, accepted))
+        self.open_with_sink(move |accepted| hand_over::<S>(&front, accepted))
     }
 
     /// Like [`open`](Self::open), for a frontend that does not use workers. `sink` receives each connection and must not block.
-    pub fn open_to(self, sink: impl Fn(Accepted<()>) + Clone + Send + Sync + 'static) -> OpenPorts {
-        let mut accepting = Accepting::default();
+    pub fn open_with_sink(self, sink: impl Fn(Accepted<()>) + Clone + Send + Sync + 'static) -> OpenPorts {
+        let mut accepting = AcceptLoops::default();
         for listener in self.clients {
-            accepting.add_to(listener, &self.security, (), sink.clone());
+            accepting.add_with_sink(listener, &self.security, (), sink.clone());
         }
         let websocket = self.websocket.map(|(listener, security)| {
-            accepting.add_to(listener, &security, (), sink);
+            accepting.add_with_sink(listener, &security, (), sink);
             security
         });
         OpenPorts {
@@ -205,7 +205,7 @@ impl OpenPorts {
     }
 
     /// Applies new certificates to future connections.
-    pub fn renew(&self, securities: Securities) {
+    pub fn reload_security(&self, securities: ListenerSecurity) {
         self.security.store(Arc::new(securities.clients));
         if let (Some(shared), Some(websocket)) = (&self.websocket, securities.websocket) {
             shared.store(Arc::new(websocket));

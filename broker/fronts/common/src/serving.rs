@@ -5,50 +5,50 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
-use crate::ports::{Bound, Listening, OpenPorts, Ports, Securities, StartError};
+use crate::ports::{BoundPorts, ListenAddrs, ListenerSecurity, OpenPorts, Ports, StartError};
 
 /// A frontend's lifecycle hooks.
-pub trait Served: Send + Sync + 'static {
+pub trait FrontLifecycle: Send + Sync + 'static {
     type Config: Clone;
 
     /// The listener configuration; `None` if the frontend should not listen.
     fn ports(config: &Self::Config) -> Option<Ports<'_>>;
 
     /// Starts accepting connections.
-    fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts;
+    fn accept(self: &Arc<Self>, bound: BoundPorts) -> OpenPorts;
 
     /// Applies a new configuration and re-checks connections. Clients whose user was removed or changed are disconnected; the
     /// others get their new permissions.
     fn reload(&self, config: Self::Config) -> impl Future<Output = ()>;
 
     /// Disconnects all clients, and waits up to `timeout` for them to close.
-    fn end_clients(self: &Arc<Self>, timeout: Duration) -> impl Future<Output = ()>;
+    fn disconnect_clients(self: &Arc<Self>, timeout: Duration) -> impl Future<Output = ()>;
 }
 
 /// A frontend and its listeners, if it has any.
 pub struct Serving<F> {
     pub front: Arc<F>,
-    bound: Option<Bound>,
+    bound: Option<BoundPorts>,
     open: Option<OpenPorts>,
-    listening: Listening,
+    listening: ListenAddrs,
     /// The connection limit that its listeners share with all others.
-    places: Option<Arc<Semaphore>>,
+    permits: Option<Arc<Semaphore>>,
 }
 
 /// A new configuration whose certificates are loaded.
-pub struct Renewed<F: Served> {
+pub struct PreparedReload<F: FrontLifecycle> {
     config: F::Config,
-    securities: Option<Securities>,
+    securities: Option<ListenerSecurity>,
 }
 
-impl<F: Served> Serving<F> {
+impl<F: FrontLifecycle> Serving<F> {
     pub fn new(front: F) -> Self {
         Self {
             front: Arc::new(front),
             bound: None,
             open: None,
-            listening: Listening::default(),
-            places: None,
+            listening: ListenAddrs::default(),
+            permits: None,
         }
     }
 
@@ -60,17 +60,17 @@ impl<F: Served> Serving<F> {
         &mut self,
         config: &F::Config,
         is_public: bool,
-        places: &Arc<Semaphore>,
+        permits: &Arc<Semaphore>,
     ) -> Result<(), StartError> {
         if let Some(ports) = F::ports(config) {
-            self.bound = ports.bind(is_public, places)?;
-            self.places = Some(Arc::clone(places));
+            self.bound = ports.bind(is_public, permits)?;
+            self.permits = Some(Arc::clone(permits));
         }
         Ok(())
     }
 
     /// Starts accepting on the bound sockets. Call it on the runtime that runs handshakes, after the workers have started.
-    pub fn open(&mut self) -> &Listening {
+    pub fn open(&mut self) -> &ListenAddrs {
         if let Some(bound) = self.bound.take() {
             self.listening = bound.listening();
             self.open = Some(self.front.accept(bound));
@@ -78,7 +78,7 @@ impl<F: Served> Serving<F> {
         &self.listening
     }
 
-    pub fn listening(&self) -> Listening {
+    pub fn listening(&self) -> ListenAddrs {
         self.listening.clone()
     }
 
@@ -86,20 +86,20 @@ impl<F: Served> Serving<F> {
     ///
     /// # Errors
     /// A certificate is unusable.
-    pub fn renew(&self, config: &F::Config) -> Result<Renewed<F>, StartError> {
+    pub fn prepare_reload(&self, config: &F::Config) -> Result<PreparedReload<F>, StartError> {
         let ports = F::ports(config).filter(|_| self.open.is_some());
-        Ok(Renewed {
-            securities: ports.map(|ports| ports.securities()).transpose()?,
+        Ok(PreparedReload {
+            securities: ports.map(|ports| ports.load_security()).transpose()?,
             config: config.clone(),
         })
     }
 
     /// Applies the new certificates and [reloads](FrontLifecycle::reload) the frontend.
-    pub async fn reload(&self, renewed: Renewed<F>) {
-        if let (Some(open), Some(securities)) = (&self.open, renewed.securities) {
-            open.renew(securities);
+    pub async fn reload(&self, prepared: PreparedReload<F>) {
+        if let (Some(open), Some(securities)) = (&self.open, prepared.securities) {
+            open.reload_security(securities);
         }
-        self.front.reload(renewed.config).await;
+        self.front.reload(prepared.config).await;
     }
 
     /// Moves a listener without a configured host to loopback, or to all interfaces. Open connections are not affected.
@@ -109,8 +109,8 @@ impl<F: Served> Serving<F> {
             .listening
             .client
             .filter(|addr| addr.ip().is_loopback() != loopback);
-        let (Some(ports), Some(before), Some(open), Some(places)) =
-            (ports, before, &mut self.open, self.places.clone())
+        let (Some(ports), Some(before), Some(open), Some(permits)) =
+            (ports, before, &mut self.open, self.permits.clone())
         else {
             return;
         };
@@ -134,7 +134,7 @@ impl<F: Served> Serving<F> {
             ..ports
         };
         for loopback in [loopback, !loopback] {
-            match ports.bind(loopback, &places) {
+            match ports.bind(loopback, &permits) {
                 Ok(bound) => {
                     self.bound = bound;
                     if let Some(addr) = self.open().client {
@@ -151,7 +151,7 @@ impl<F: Served> Serving<F> {
     pub async fn drain(&mut self, timeout: Duration) {
         if let Some(open) = &mut self.open {
             open.stop().await;
-            self.front.end_clients(timeout).await;
+            self.front.disconnect_clients(timeout).await;
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_core::budget::Exhausted;
-use mainstem_core::{Conn, Cut, Encoder, Node, Picked, Run};
+use mainstem_core::{Conn, DisconnectReason, Encoder, Node, Run, RunSelection};
 
 use crate::connection::Connection;
 
@@ -17,7 +17,7 @@ use crate::connection::Connection;
 pub trait Front: Send + Sync + 'static {
     fn node(&self) -> &Arc<Node>;
 
-    fn open(&self) -> &Open;
+    fn connection_count(&self) -> &ConnectionCount;
 
     /// How long a write may stay blocked before the client is disconnected.
     fn write_deadline(&self) -> Duration;
@@ -28,33 +28,33 @@ pub trait Front: Send + Sync + 'static {
 
 /// A frontend's number of connections, including those not yet handed to a worker.
 #[derive(Debug, Default)]
-pub struct Open(AtomicUsize);
+pub struct ConnectionCount(AtomicUsize);
 
-impl Open {
+impl ConnectionCount {
     pub fn count(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn one_more(&self) {
+    pub(crate) fn increment(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn one_less(&self) {
+    pub(crate) fn decrement(&self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// A protocol-specific reason for closing a connection.
-pub trait Close: Clone + Send + From<Ended> + From<Exhausted> + 'static {
+pub trait Close: Clone + Send + From<CommonClose> + From<Exhausted> + 'static {
     /// Whether the client is still connected and should be able to read the final message.
-    fn is_heard(&self) -> bool;
+    fn expects_client_to_read(&self) -> bool;
 
     /// Whether the client fell behind. If so, pending output is not flushed.
     fn is_slow_consumer(&self) -> bool;
 
     /// How much pending input to process before closing. A later reason replaces this one if it drains less.
-    fn hearing(&self) -> Hearing {
-        Hearing::Nothing
+    fn input_drain(&self) -> InputDrain {
+        InputDrain::Discard
     }
 
     /// The WebSocket close code (RFC 6455, section 7.4.1) and reason text.
@@ -63,30 +63,30 @@ pub trait Close: Clone + Send + From<Ended> + From<Exhausted> + 'static {
 
 /// How much already received input is processed when a connection closes. That input may contain a graceful disconnect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Hearing {
-    Nothing,
+pub enum InputDrain {
+    Discard,
     /// Process input until the session would have to wait.
-    AtOnce,
-    Patiently,
+    UntilPaused,
+    AcrossPauses,
 }
 
 /// Close reasons common to all frontends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum CommonClose {
     /// The client closed the connection.
     Closed,
     Read(String),
     Write(String),
     /// The client's pending output exceeded the limit.
-    Behind {
+    SlowConsumer {
         pending_bytes: usize,
     },
 }
 
-impl From<Cut> for Ended {
-    fn from(cut: Cut) -> Self {
+impl From<DisconnectReason> for CommonClose {
+    fn from(cut: DisconnectReason) -> Self {
         match cut {
-            Cut::PendingBytes { pending_bytes } => Self::Behind { pending_bytes },
+            DisconnectReason::PendingBytes { pending_bytes } => Self::SlowConsumer { pending_bytes },
         }
     }
 }
@@ -106,7 +106,7 @@ pub trait Session: Sized + 'static {
     /// State created with the greeting that was sent before the TLS handshake.
     type Greeting: Send + 'static;
     /// The frontend's per-worker state.
-    type Own: Default + 'static;
+    type WorkerState: Default + 'static;
 
     fn new(front: &Arc<Self::Front>, greeting: Option<Self::Greeting>) -> Self;
 
@@ -153,7 +153,7 @@ pub trait Session: Sized + 'static {
     fn on_timer(connection: &Connection<Self>, conn: &Rc<Conn>);
 
     /// Appends the final message to the client, such as an error.
-    fn farewell(connection: &Connection<Self>, conn: &Rc<Conn>, reason: &Self::Close);
+    fn write_close_message(connection: &Connection<Self>, conn: &Rc<Conn>, reason: &Self::Close);
 
     /// Called after the connection has closed, for logging and statistics.
     fn closed(connection: &Connection<Self>, conn: &Rc<Conn>, reason: &Self::Close);
@@ -168,8 +168,8 @@ pub trait Session: Sized + 'static {
         _id: &[u8],
         _own: bool,
         _out: &mut Vec<u8>,
-    ) -> Picked {
-        Picked::All
+    ) -> RunSelection {
+        RunSelection::All
     }
 
     /// Called after `count` bytes of `slices` were written. Must not deliver messages.
@@ -177,8 +177,8 @@ pub trait Session: Sized + 'static {
     fn sent(_connection: &Connection<Self>, _slices: &[IoSlice<'_>], _count: usize) {}
 
     /// Like [`sent`](Self::sent), but called only if trace logging is enabled.
-    fn wrote(_connection: &Connection<Self>, _slices: &[IoSlice<'_>], _count: usize) {}
+    fn trace_sent(_connection: &Connection<Self>, _slices: &[IoSlice<'_>], _count: usize) {}
 
     /// Called when a subscription ends, if trace logging is enabled.
-    fn unsubscribed(_connection: &Connection<Self>, _id: &[u8]) {}
+    fn trace_unsubscribed(_connection: &Connection<Self>, _id: &[u8]) {}
 }

@@ -9,18 +9,18 @@ use mainstem_core::Conn;
 use crate::{Connection, Session};
 
 /// Runs on the connection's worker when a [`Step`] completes.
-pub type Then<S> = Box<dyn FnOnce(&Connection<S>, &Rc<Conn>) -> Result<(), <S as Session>::Close>>;
+pub type Continuation<S> = Box<dyn FnOnce(&Connection<S>, &Rc<Conn>) -> Result<(), <S as Session>::Close>>;
 
 /// Asynchronous work that pauses the connection's frames until it completes.
-pub struct Step<S: Session>(Pin<Box<dyn Future<Output = Then<S>>>>);
+pub struct Step<S: Session>(Pin<Box<dyn Future<Output = Continuation<S>>>>);
 
 impl<S: Session> Step<S> {
-    pub fn new(step: impl Future<Output = Then<S>> + 'static) -> Self {
+    pub fn new(step: impl Future<Output = Continuation<S>> + 'static) -> Self {
         Self(Box::pin(step))
     }
 
     /// Lets the worker's other connections run before `then`.
-    pub fn next_turn(then: Then<S>) -> Self {
+    pub fn next_turn(then: Continuation<S>) -> Self {
         Self::new(async move {
             tokio::task::yield_now().await;
             then

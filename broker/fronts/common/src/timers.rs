@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 #[derive(Default)]
 pub struct Timers {
     heap: RefCell<BinaryHeap<Reverse<(Instant, u64)>>>,
-    earlier: Notify,
+    new_earliest: Notify,
 }
 
 impl Timers {
@@ -21,7 +21,7 @@ impl Timers {
         let is_first = heap.peek().is_none_or(|Reverse((first, _))| at < *first);
         heap.push(Reverse((at, conn)));
         if is_first {
-            self.earlier.notify_one();
+            self.new_earliest.notify_one();
         }
     }
 
@@ -38,10 +38,10 @@ impl Timers {
                 Some(at) => {
                     tokio::select! {
                         () = tokio::time::sleep_until(at.into()) => {}
-                        () = self.earlier.notified() => {}
+                        () = self.new_earliest.notified() => {}
                     }
                 }
-                None => self.earlier.notified().await,
+                None => self.new_earliest.notified().await,
             }
         }
     }

@@ -29,7 +29,7 @@ pub(crate) struct Call {
     pub(crate) head: request::Parts,
     pub(crate) body: Bytes,
     /// Memory charged for the parsed body, held until the request ends.
-    parsed: OnceLock<Charge>,
+    json_charge: OnceLock<Charge>,
 }
 
 impl FromRequest<Arc<Gateway>> for Call {
@@ -50,7 +50,7 @@ impl FromRequest<Arc<Gateway>> for Call {
             caller,
             head,
             body,
-            parsed: OnceLock::new(),
+            json_charge: OnceLock::new(),
         })
     }
 }
@@ -107,7 +107,7 @@ impl Call {
         }
         let mut charge = self.caller.charge();
         charge_json(&mut charge, &self.body).map_err(Rejection::from)?;
-        self.parsed.get_or_init(|| charge);
+        self.json_charge.get_or_init(|| charge);
         Ok(front_http_common::json(&self.body)?)
     }
 

@@ -49,7 +49,7 @@ pub trait Sessions: Send + Sync {
 
 /// Request extension for [public](App::public) paths, whose handlers write their own audit entries.
 #[derive(Clone)]
-pub struct Visitor {
+pub struct PublicRequest {
     pub peer: SocketAddr,
     pub is_tls: bool,
     pub config: Arc<HttpConfig>,
@@ -60,9 +60,9 @@ pub struct Visitor {
 pub struct LoggedIn;
 
 /// Extracts the caller with its role, in the account that the `account` parameter names, or else in its own.
-pub struct Acting(pub Actor);
+pub struct RequestActor(pub Actor);
 
-impl<S: Sync> FromRequestParts<S> for Acting {
+impl<S: Sync> FromRequestParts<S> for RequestActor {
     type Rejection = Rejection;
 
     async fn from_request_parts(parts: &mut request::Parts, _: &S) -> Result<Self, Rejection> {
@@ -143,7 +143,7 @@ pub(crate) async fn handle(
             .front
             .access
             .audit
-            .record(concluded(entry, rejection.status, &rejection.message));
+            .record(with_outcome(entry, rejection.status, &rejection.message));
     }
     handled
 }
@@ -175,8 +175,8 @@ async fn serve(
     let mut charge = front.node.budget.charge();
     if app.public.contains(&head.uri.path()) {
         check_csrf(&head)?;
-        let body = body::read(body, &unauthorized(config), &mut charge).await?;
-        head.extensions.insert(Visitor {
+        let body = body::read(body, &unauthorized_config(config), &mut charge).await?;
+        head.extensions.insert(PublicRequest {
             peer: client.peer,
             is_tls: client.tls.is_some(),
             config: Arc::clone(config),
@@ -199,7 +199,16 @@ async fn serve(
         // A small body still reaches the handler, which checks the role itself and records the action and its target in the
         // audit log.
         Err(denied) => {
-            match buffer(&mut caller, &unauthorized(config), app, &head, body, &mut charge).await {
+            match buffer(
+                &mut caller,
+                &unauthorized_config(config),
+                app,
+                &head,
+                body,
+                &mut charge,
+            )
+            .await
+            {
                 Err(rejection) if rejection.status == StatusCode::PAYLOAD_TOO_LARGE => {
                     return Err(denied.into());
                 }
@@ -224,7 +233,7 @@ async fn serve(
     let change = tokio::spawn(async move {
         let response = dispatch(&app, caller, request).await.unwrap_or_else(app.error);
         if !actor.is_audited() {
-            access.audit.record(concluded(
+            access.audit.record(with_outcome(
                 entry,
                 response.status(),
                 &format!("HTTP {}", response.status()),
@@ -236,7 +245,7 @@ async fn serve(
     change.await.map_err(Rejection::unavailable)
 }
 
-fn unauthorized(config: &HttpConfig) -> HttpConfig {
+fn unauthorized_config(config: &HttpConfig) -> HttpConfig {
     HttpConfig {
         max_body_bytes: MAX_UNAUTHORIZED_BODY_BYTES.min(config.max_body_bytes),
         ..config.clone()
@@ -274,7 +283,7 @@ fn check_csrf(head: &request::Parts) -> Result<(), Rejection> {
     }
 }
 
-fn concluded(entry: AuditEntry, status: StatusCode, error: &str) -> AuditEntry {
+fn with_outcome(entry: AuditEntry, status: StatusCode, error: &str) -> AuditEntry {
     let outcome = match status.as_u16() {
         ..=399 => Outcome::Ok,
         401 | 403 => Outcome::Refused,

@@ -10,7 +10,7 @@ use axum::http::{StatusCode, request};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
 use mainstem_core::auth::Role;
-use mainstem_core::budget::NoRoom;
+use mainstem_core::budget::ChargeError;
 use tower_service::Service as _;
 
 use crate::administration::Sessions;
@@ -57,11 +57,11 @@ impl Rejection {
     }
 }
 
-impl From<NoRoom> for Rejection {
-    fn from(error: NoRoom) -> Self {
+impl From<ChargeError> for Rejection {
+    fn from(error: ChargeError) -> Self {
         match error {
-            NoRoom::Exhausted => Self::unavailable(error),
-            NoRoom::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
+            ChargeError::Exhausted => Self::unavailable(error),
+            ChargeError::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
         }
     }
 }

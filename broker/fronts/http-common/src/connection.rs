@@ -19,7 +19,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use mainstem_core::budget::{Charge, NoRoom};
+use mainstem_core::budget::{Charge, ChargeError};
 use mainstem_net::Accepted;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -38,9 +38,9 @@ use crate::{administration, body, origin};
 /// Bounds a request head, and hyper's read and write buffers.
 const BUFFER_BYTES: usize = 64 << 10;
 /// Time allowed for the current response once its connection must close, except during a drain.
-pub(crate) const GRACE: Duration = Duration::from_secs(1);
+pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How long a closing connection waits for a first request that is still in transit, or to write a final status.
-const LAST_CHANCE: Duration = Duration::from_millis(100);
+const FINAL_IO_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a request that consumes nothing may run before its half-closed connection is probed.
 const PROBE_DELAY: Duration = Duration::from_secs(2);
 
@@ -102,7 +102,7 @@ async fn serve(
             .serve_connection(TokioIo::new(socket.clone()), service)
     );
     let first_request = if is_excess {
-        GRACE
+        GRACE_PERIOD
     } else {
         Duration::from_millis(config.read_timeout_ms)
     };
@@ -123,7 +123,7 @@ async fn serve(
         let is_draining = client.front.is_draining();
         if is_draining
             && !has_request.load(Relaxed)
-            && let Ok(ended) = timeout(LAST_CHANCE, connection.as_mut()).await
+            && let Ok(ended) = timeout(FINAL_IO_TIMEOUT, connection.as_mut()).await
         {
             return ended;
         }
@@ -131,11 +131,13 @@ async fn serve(
         tokio::select! {
             biased;
             _ = drain_end.changed() => {}
-            () = sleep(GRACE), if !is_draining => {}
+            () = sleep(GRACE_PERIOD), if !is_draining => {}
             ended = connection.as_mut() => return ended,
         }
         cutoff.notify_one();
-        timeout(LAST_CHANCE, connection.as_mut()).await.unwrap_or(Ok(()))
+        timeout(FINAL_IO_TIMEOUT, connection.as_mut())
+            .await
+            .unwrap_or(Ok(()))
     };
     tokio::select! {
         biased;
@@ -159,7 +161,7 @@ async fn respond(
         origin::allowed(&config, request.headers()),
         !request.body().is_end_stream(),
     );
-    let events = EventRequest::of(&request).filter(|_| config.api == Api::Gateway);
+    let events = EventRequest::from_request(&request).filter(|_| config.api == Api::Gateway);
     let is_safe = request.method().is_safe();
     let probe_delay = (!(app.consumes)(&request)).then_some(PROBE_DELAY);
     let handling = async {
@@ -210,7 +212,7 @@ async fn respond(
         default(CONNECTION, "close");
     }
     if let Some(origin) = origin {
-        origin::share(response.headers_mut(), origin);
+        origin::add_cors_headers(response.headers_mut(), origin);
     }
     if let Some(events) = events {
         response = events.adapt(response, socket);
@@ -289,7 +291,7 @@ pub(crate) async fn buffer(
         // A response cannot be refused once it has consumed messages, so check the memory budget beforehand.
         charge.set(2 * BUFFER_BYTES);
         if !charge.has_room() {
-            return Err(NoRoom::Exhausted.into());
+            return Err(ChargeError::Exhausted.into());
         }
         charge.set(0);
     }

@@ -21,7 +21,7 @@ pub(crate) struct EventRequest {
 }
 
 impl EventRequest {
-    pub(crate) fn of(request: &Request) -> Option<Self> {
+    pub(crate) fn from_request(request: &Request) -> Option<Self> {
         let headers = request.headers();
         let wants_events = request.method() == Method::GET
             && negotiate(headers, &["application/json", EVENT_STREAM]) == Some(EVENT_STREAM);

@@ -6,9 +6,9 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use axum::Router;
 use axum::response::IntoResponse;
-use front_common::census::Registry;
-use front_common::ports::{Bound, OpenPorts, Ports};
-use front_common::serving::Served;
+use front_common::connection_registry::Registry;
+use front_common::ports::{BoundPorts, OpenPorts, Ports};
+use front_common::serving::FrontLifecycle;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use tokio::sync::{Semaphore, watch};
@@ -112,16 +112,16 @@ fn unavailable() -> Router {
     Router::new().fallback(async || Rejection::unavailable("streams are disabled on this node"))
 }
 
-impl Served for Front {
+impl FrontLifecycle for Front {
     type Config = HttpConfig;
 
     fn ports(config: &HttpConfig) -> Option<Ports<'_>> {
         config.enabled.then(|| config.ports())
     }
 
-    fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts {
+    fn accept(self: &Arc<Self>, bound: BoundPorts) -> OpenPorts {
         let front = Arc::clone(self);
-        bound.open_to(move |accepted| connection::spawn(&front, accepted))
+        bound.open_with_sink(move |accepted| connection::spawn(&front, accepted))
     }
 
     async fn reload(&self, config: HttpConfig) {
@@ -129,12 +129,12 @@ impl Served for Front {
         self.epoch.send_modify(|_| ());
     }
 
-    async fn end_clients(self: &Arc<Self>, timeout: Duration) {
+    async fn disconnect_clients(self: &Arc<Self>, timeout: Duration) {
         self.epoch.send_replace(DRAINING);
         let finished = async { tokio::join!(self.connections.closed(), self.forwarded.closed()) };
         if tokio::time::timeout(timeout, finished).await.is_err() {
             self.connections.send_replace(());
-            let _ = tokio::time::timeout(connection::GRACE, self.connections.closed()).await;
+            let _ = tokio::time::timeout(connection::GRACE_PERIOD, self.connections.closed()).await;
         }
     }
 }

@@ -18,7 +18,7 @@ mod origin;
 mod parsed;
 mod socket;
 
-pub use administration::{Acting, LoggedIn, SESSION_COOKIE, Sessions, Visitor, session_token};
+pub use administration::{LoggedIn, PublicRequest, RequestActor, SESSION_COOKIE, Sessions, session_token};
 pub use app::{App, Rejection};
 pub use caller::Caller;
 pub use config::{Api, HttpConfig};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use front_common::census::Registration;
+use front_common::connection_registry::Registration;
 use front_common::login::Endpoint;
 use mainstem_core::auth::{AuthError, Connected, Credentials, Principal};
 use mainstem_net::tls::TlsInfo;

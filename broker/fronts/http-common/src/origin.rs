@@ -158,7 +158,7 @@ pub(crate) fn preflight(head: &request::Parts) -> Option<Response> {
 }
 
 /// Adds the CORS headers that let an allowed origin read the response and all its headers.
-pub(crate) fn share(headers: &mut HeaderMap, origin: HeaderValue) {
+pub(crate) fn add_cors_headers(headers: &mut HeaderMap, origin: HeaderValue) {
     let names: Vec<_> = headers.keys().map(HeaderName::as_str).collect();
     if let Ok(names) = HeaderValue::try_from(names.join(", ")) {
         headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, names);

@@ -1,6 +1,6 @@
 //! Charges the parsed form of JSON, which can take a hundred times the memory of its text, to the node's budget.
 
-use mainstem_core::budget::{Charge, NoRoom};
+use mainstem_core::budget::{Charge, ChargeError};
 
 /// A nonempty object allocates at least one B-tree node.
 const OBJECT_BYTES: usize = 640;
@@ -16,7 +16,7 @@ const FREE_BYTES: usize = 64 << 10;
 ///
 /// # Errors
 /// Other requests hold the memory, or the budget is too small.
-pub fn charge_json(charge: &mut Charge, text: &[u8]) -> Result<(), NoRoom> {
+pub fn charge_json(charge: &mut Charge, text: &[u8]) -> Result<(), ChargeError> {
     let bytes = COPIES * tree_bytes(text);
     if bytes > FREE_BYTES {
         charge.try_set(text.len() + bytes)?;

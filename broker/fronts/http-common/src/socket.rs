@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use front_common::census::Registration;
+use front_common::connection_registry::Registration;
 use mainstem_net::{Accepted, Decoded, Transport, linger};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -44,7 +44,7 @@ impl Socket {
         write_deadline: Duration,
     ) -> io::Result<Self> {
         Ok(Self(Arc::new(Mutex::new(State {
-            transport: Transport::new(accepted.stream, accepted.layers, accepted.place)?,
+            transport: Transport::new(accepted.stream, accepted.layers, accepted.permit)?,
             registration,
             plain: accepted.early,
             is_closed: false,
@@ -59,8 +59,8 @@ impl Socket {
     pub(crate) async fn close(self) {
         let closed = self.0.lock().transport.close(0, "");
         drop(self);
-        if let Some((stream, place)) = closed {
-            linger(stream, place).await;
+        if let Some((stream, permit)) = closed {
+            linger(stream, permit).await;
         }
     }
 
@@ -105,12 +105,12 @@ impl State {
     /// Reads until `plain` has bytes or the input ends.
     fn poll_fill<const BYTES: usize>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.plain.is_empty() && !self.is_closed {
-            if self.transport.has_much_wire() {
+            if self.transport.is_wire_buffer_full() {
                 ready!(self.poll_io(cx, Transport::flush_wire))?;
             }
             let decoded = ready!(
                 self.transport
-                    .poll_read_wrapped(cx, &mut [0; BYTES], &mut self.plain)
+                    .poll_read_layered(cx, &mut [0; BYTES], &mut self.plain)
             )?;
             self.is_closed = decoded == Decoded::Closed;
         }
@@ -161,11 +161,11 @@ impl AsyncRead for Socket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self.0.lock();
-        if !this.transport.is_wrapped() && this.plain.is_empty() {
-            let room = buffer.remaining();
+        if !this.transport.is_layered() && this.plain.is_empty() {
+            let capacity = buffer.remaining();
             ready!(this.transport.poll_read_uninit(cx, buffer))?;
             this.registration
-                .count(|traffic| traffic.in_bytes += (room - buffer.remaining()) as u64);
+                .count(|traffic| traffic.in_bytes += (capacity - buffer.remaining()) as u64);
             return Poll::Ready(Ok(()));
         }
         ready!(this.poll_fill::<{ 16 << 10 }>(cx))?;

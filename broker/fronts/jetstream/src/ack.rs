@@ -52,18 +52,18 @@ impl<'a> AckSubject<'a> {
 }
 
 /// Builds the ack subjects of one consumer's deliveries in a reused buffer.
-pub(crate) struct Replies {
+pub(crate) struct AckSubjectBuilder {
     subject: Vec<u8>,
     prefix_len: usize,
     /// The last timestamp and its digits, cached because messages stored together share a timestamp.
     time: (u64, Vec<u8>),
 }
 
-impl Replies {
+impl AckSubjectBuilder {
     /// Maximum length of the five numeric tokens after the prefix.
     const NUMBERS_BYTES: usize = 5 * 21;
 
-    pub(crate) fn of(consumer: &ConsumerRef) -> Self {
+    pub(crate) fn for_consumer(consumer: &ConsumerRef) -> Self {
         Self::new(consumer.stream().name(), consumer.name())
     }
 
@@ -128,7 +128,7 @@ pub(crate) fn payload(kind: &AckKind) -> String {
 }
 
 /// Parses an acknowledgement's payload. `reply` is the reply subject for the pull request of a `+NXT`.
-pub(crate) fn kind(payload: &[u8], reply: &Bytes) -> AckKind {
+pub(crate) fn parse_kind(payload: &[u8], reply: &Bytes) -> AckKind {
     match payload {
         b"" | b"+ACK" | b"+OK" => AckKind::Ack,
         b"+WPI" => AckKind::Progress,
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_of_the_subject() {
+    fn both_ack_subject_forms_parse() {
         let parsed = AckSubject {
             stream: "S",
             consumer: "c",
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delivery_names_itself() {
+    fn ack_subject_encodes_the_delivery_metadata() {
         let frame = Bytes::new();
         let delivery = Delivery {
             subject: b"a",
@@ -206,21 +206,24 @@ mod tests {
             delivered: 1,
             pending: 4,
             ack: true,
-            lead: mainstem_streams::Lead::default(),
+            lead: mainstem_streams::Leadership::default(),
             pinned: None,
         };
-        let mut replies = Replies::new("S", "c");
+        let mut replies = AckSubjectBuilder::new("S", "c");
         assert_eq!(
             replies.next(&delivery),
             b"$JS.ACK.S.c.1.2.3.1790000000000000000.4"
         );
         let (stream_seq, pending) = (10, 0);
-        let beside = Delivery {
+        let same_timestamp = Delivery {
             stream_seq,
             pending,
             ..delivery
         };
-        assert_eq!(replies.next(&beside), b"$JS.ACK.S.c.1.10.3.1790000000000000000.0");
+        assert_eq!(
+            replies.next(&same_timestamp),
+            b"$JS.ACK.S.c.1.10.3.1790000000000000000.0"
+        );
         let later = Delivery {
             timestamp_ns: 77,
             ..delivery
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_passed_on_says_the_same() {
+    fn forwarded_ack_payloads_round_trip() {
         let reply = Bytes::from_static(b"inbox");
         let request = PullRequest {
             batch: 7,
@@ -238,12 +241,12 @@ mod tests {
             max_bytes: 3,
             idle_heartbeat_ns: 4,
             reply: reply.clone(),
-            asker: Bytes::new(),
-            window: Some(mainstem_streams::Window { seen: 8, room: 9 }),
+            requester: Bytes::new(),
+            window: Some(mainstem_streams::Window { seen: 8, credit: 9 }),
             ..PullRequest::default()
         };
         let reason = "bad data".to_owned();
-        for said in [
+        for ack_kind in [
             AckKind::Ack,
             AckKind::Unknown,
             AckKind::Progress,
@@ -253,13 +256,13 @@ mod tests {
             AckKind::Term { reason },
             AckKind::Next(request),
         ] {
-            assert_eq!(kind(payload(&said).as_bytes(), &reply), said);
+            assert_eq!(parse_kind(payload(&ack_kind).as_bytes(), &reply), ack_kind);
         }
     }
 
     #[test]
-    fn what_clients_say() {
-        let kind = |payload: &str| super::kind(payload.as_bytes(), &Bytes::from_static(b"inbox"));
+    fn client_ack_payloads_parse() {
+        let kind = |payload: &str| super::parse_kind(payload.as_bytes(), &Bytes::from_static(b"inbox"));
         assert_eq!(kind(""), AckKind::Ack);
         assert_eq!(kind("+ACK"), AckKind::Ack);
         assert_eq!(kind("+WPI"), AckKind::Progress);

@@ -15,13 +15,13 @@ use super::error::ApiError;
 use super::json::info::ApiStats;
 use super::json::{self, info::Success};
 use super::subject::Op;
-use super::{API_LEVEL, JetStream, backup, direct, elsewhere, owner};
+use super::{API_LEVEL, JetStream, backup, direct, forward, owner};
 
 /// Maximum number of queued requests, as in nats-server.
-const QUEUE: usize = 10_000;
+const MAX_QUEUED_REQUESTS: usize = 10_000;
 /// Maximum total size of the bodies of queued and running requests.
-const QUEUE_BYTES: usize = 64 << 20;
-const AT_ONCE: usize = 64;
+const MAX_QUEUED_BYTES: usize = 64 << 20;
+const MAX_CONCURRENT_REQUESTS: usize = 64;
 /// Number of tasks that serve direct gets. A connection always uses the same task, which keeps its responses in order.
 const DIRECT_TASKS: usize = 4;
 /// Maximum number of direct gets whose responses are sent together.
@@ -43,10 +43,10 @@ pub(crate) struct Request {
     pub(crate) reply: Bytes,
     pub(crate) body: Bytes,
     /// Whether the request requires a newer API level than this server supports.
-    pub(crate) too_new: bool,
+    pub(crate) requires_newer_api: bool,
     /// Whether the account has JetStream.
     pub(crate) enabled: bool,
-    pub(crate) counts: Arc<Counts>,
+    pub(crate) counts: Arc<ApiCounters>,
 }
 
 impl Request {
@@ -60,12 +60,12 @@ impl Request {
 
 /// API request and error counters.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct ApiCounters {
     total: AtomicU64,
     errors: AtomicU64,
 }
 
-impl Counts {
+impl ApiCounters {
     fn count(&self, failed: bool) {
         self.total.fetch_add(1, Ordering::Relaxed);
         self.errors.fetch_add(u64::from(failed), Ordering::Relaxed);
@@ -86,12 +86,12 @@ impl Counts {
 pub(crate) struct Api {
     /// `None` while the handler tasks are not running.
     queues: ArcSwapOption<Queues>,
-    waiting_bytes: AtomicUsize,
+    queued_bytes: AtomicUsize,
     inflight: AtomicU64,
     /// Requests refused since the last `API.LIMIT_REACHED` advisory, and that advisory's Unix time.
     refused: AtomicU64,
     refusals_announced_s: AtomicU64,
-    counts: Counts,
+    counts: ApiCounters,
 }
 
 struct Queues {
@@ -116,28 +116,27 @@ impl Api {
             return Some(request);
         };
         let size = request.body.len();
-        if self.waiting_bytes.fetch_add(size, Ordering::Relaxed) > QUEUE_BYTES {
-            self.waiting_bytes.fetch_sub(size, Ordering::Relaxed);
+        if self.queued_bytes.fetch_add(size, Ordering::Relaxed) > MAX_QUEUED_BYTES {
+            self.queued_bytes.fetch_sub(size, Ordering::Relaxed);
             return Some(request);
         }
         self.inflight.fetch_add(1, Ordering::Relaxed);
         let refused = queue(&queues).try_send(request).err()?;
         self.inflight.fetch_sub(1, Ordering::Relaxed);
-        self.waiting_bytes.fetch_sub(size, Ordering::Relaxed);
+        self.queued_bytes.fetch_sub(size, Ordering::Relaxed);
         Some(refused.into_inner())
     }
 
     /// Releases a request's share of the queue limits. Direct gets call only this: as in nats-server, they do not count as API
     /// requests.
-    fn given(&self, request: &Request) {
+    fn release(&self, request: &Request) {
         self.inflight.fetch_sub(1, Ordering::Relaxed);
-        self.waiting_bytes
-            .fetch_sub(request.body.len(), Ordering::Relaxed);
+        self.queued_bytes.fetch_sub(request.body.len(), Ordering::Relaxed);
     }
 
     /// Releases a completed request and counts it.
     fn finished(&self, request: &Request, failed: bool) {
-        self.given(request);
+        self.release(request);
         self.counts.count(failed);
         request.counts.count(failed);
     }
@@ -160,11 +159,11 @@ impl Api {
 
 /// Creates the queues and spawns their handler tasks.
 pub(crate) fn start(jetstream: &Arc<JetStream>, runtime: &Handle) {
-    let (requests, waiting) = mpsc::channel(QUEUE);
-    runtime.spawn(work(Arc::clone(jetstream), waiting));
+    let (requests, waiting) = mpsc::channel(MAX_QUEUED_REQUESTS);
+    runtime.spawn(serve_requests(Arc::clone(jetstream), waiting));
     let direct = (0..DIRECT_TASKS).map(|_| {
-        let (requests, waiting) = mpsc::channel(QUEUE);
-        runtime.spawn(give(Arc::clone(jetstream), waiting));
+        let (requests, waiting) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        runtime.spawn(serve_direct_gets(Arc::clone(jetstream), waiting));
         requests
     });
     let direct = direct.collect();
@@ -174,41 +173,41 @@ pub(crate) fn start(jetstream: &Arc<JetStream>, runtime: &Handle) {
         .store(Some(Arc::new(Queues { requests, direct })));
 }
 
-async fn work(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<Request>) {
-    let places = Arc::new(Semaphore::new(AT_ONCE));
+async fn serve_requests(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<Request>) {
+    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS));
     while let Some(mut request) = waiting.recv().await {
         // The semaphore is never closed.
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             return;
         };
         let jetstream = Arc::clone(&jetstream);
         tokio::spawn(async move {
             if let Some(Op::Transfer(transfer)) = Op::parse(&request.subject) {
-                let failed = backup::answer(&jetstream, &request, transfer).await;
+                let failed = backup::handle(&jetstream, &request, transfer).await;
                 jetstream.audit(&request, b"", failed);
                 return jetstream.api.finished(&request, failed);
             }
             if request.owner.is_some() && !owner::should_record(&jetstream, &request).await {
                 request.owner = None;
             }
-            let answer = elsewhere::answer(&jetstream, &request).await;
+            let response = forward::dispatch(&jetstream, &request).await;
             // Count before responding, so that the client's next request for the statistics includes this one.
-            jetstream.api.finished(&request, answer.failed);
-            if let Some(json) = answer.json.as_ref().filter(|_| !request.reply.is_empty()) {
+            jetstream.api.finished(&request, response.failed);
+            if let Some(json) = response.json.as_ref().filter(|_| !request.reply.is_empty()) {
                 jetstream.send(&request.account, &request.reply, b"", json);
             }
-            jetstream.audit(&request, &answer.json.unwrap_or_default(), answer.failed);
-            drop(place);
+            jetstream.audit(&request, &response.json.unwrap_or_default(), response.failed);
+            drop(permit);
         });
     }
 }
 
-async fn give(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<Request>) {
+async fn serve_direct_gets(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<Request>) {
     let mut requests = Vec::with_capacity(DIRECT_BATCH);
     while waiting.recv_many(&mut requests, DIRECT_BATCH).await > 0 {
-        direct::answer(&jetstream, &requests).await;
+        direct::handle_all(&jetstream, &requests).await;
         for request in requests.drain(..) {
-            jetstream.api.given(&request);
+            jetstream.api.release(&request);
         }
     }
 }
@@ -224,6 +223,6 @@ pub(crate) fn refuse_busy(jetstream: &Arc<JetStream>, request: &Request) {
         return;
     }
     let busy = ApiError::from(mainstem_streams::error::Error::TooManyRequests);
-    let json = json::answer::<Success>("system", &Err(busy));
+    let json = json::encode_response::<Success>("system", &Err(busy));
     jetstream.send(&request.account, &request.reply, b"", &json);
 }

@@ -14,7 +14,7 @@ pub struct JetStreamConfig {
     pub domain: Option<Box<str>>,
     /// Refuses requests with unknown fields. nats-server's default is true.
     pub strict: bool,
-    pub accounts: Enabled,
+    pub accounts: EnabledAccounts,
     /// Reported by monitoring.
     pub store_dir: PathBuf,
     /// Maximum total size of memory streams.
@@ -47,14 +47,14 @@ pub struct RequestLimits {
 
 /// The accounts that have JetStream. The system account never does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Enabled {
+pub enum EnabledAccounts {
     #[default]
     All,
     Only(BTreeSet<String>),
     Except(BTreeSet<String>),
 }
 
-impl Enabled {
+impl EnabledAccounts {
     pub fn contains(&self, account: &str) -> bool {
         match self {
             Self::All => true,

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::account::Account;
-use mainstem_core::{Injected, Injection};
+use mainstem_core::{Injection, InjectionResult};
 use mainstem_streams::error::Error;
 use mainstem_streams::{BatchEnd, GetBatch, StoredMessage, Streams};
 use tokio::task::JoinSet;
 
 use super::JetStream;
 use super::api::Request;
-use super::asker::Asker;
 use super::headers::Builder;
 use super::json::time::Time;
 use super::json::{self, request::MessageGet};
+use super::requester::Requester;
 use super::subject::Op;
 
 /// Maximum number of subjects in a `multi_last` request, as in nats-server.
@@ -28,38 +28,38 @@ const MAX_BATCH: usize = 1 << 20;
 const MAX_BATCH_BYTES: usize = 64 << 20;
 
 /// Buffered responses are flushed at this size.
-const TOGETHER_BYTES: usize = 1 << 20;
+const FLUSH_BYTES: usize = 1 << 20;
 
 /// Interval and number of checks while waiting for a full worker inbox to drain.
-const PAUSE: Duration = Duration::from_millis(1);
-const PAUSES: usize = 100;
+const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const MAX_BACKPRESSURE_POLLS: usize = 100;
 
 /// Answers several requests, sending consecutive responses for one account together.
-pub(crate) async fn answer(jetstream: &Arc<JetStream>, requests: &[Request]) {
-    let mut outgoing = Outgoing {
+pub(crate) async fn handle_all(jetstream: &Arc<JetStream>, requests: &[Request]) {
+    let mut outgoing = ResponseBuffer {
         jetstream,
-        waiting: None,
+        pending: None,
     };
-    let behind = catch_up(jetstream, requests).await;
+    let unavailable = catch_up(jetstream, requests).await;
     for request in requests.iter().filter(|request| !request.reply.is_empty()) {
-        let mut answer = Answer {
+        let mut responder = Responder {
             outgoing: &mut outgoing,
             request,
         };
-        let given = match behind.contains(&key(request)) {
+        let result = match unavailable.contains(&stream_key(request)) {
             true => Err(Refusal::Status(503, "Stream Offline")),
-            false => give(jetstream, request, &mut answer).await,
+            false => handle_one(jetstream, request, &mut responder).await,
         };
-        if let Err(refusal) = given {
-            answer.refuse(&refusal);
+        if let Err(refusal) = result {
+            responder.refuse(&refusal);
         }
-        outgoing.make_room().await;
+        outgoing.flush_if_full().await;
     }
     outgoing.send();
 }
 
 /// The account and stream that a request addresses.
-fn key(request: &Request) -> (&str, &str) {
+fn stream_key(request: &Request) -> (&str, &str) {
     let stream = Op::parse(&request.subject).and_then(|op| op.stream());
     (&request.account.name, stream.unwrap_or_default())
 }
@@ -67,66 +67,66 @@ fn key(request: &Request) -> (&str, &str) {
 /// Makes all previously acknowledged writes readable on this node, with one read barrier per stream. Returns the streams whose
 /// barrier failed because they have no reachable leader.
 async fn catch_up<'a>(jetstream: &JetStream, requests: &'a [Request]) -> HashSet<(&'a str, &'a str)> {
-    let mut behind = HashSet::new();
+    let mut unavailable = HashSet::new();
     let Some(streams) = jetstream.streams().filter(|streams| streams.is_clustered()) else {
-        return behind;
+        return unavailable;
     };
-    let all: HashSet<_> = requests.iter().map(key).collect();
+    let all: HashSet<_> = requests.iter().map(stream_key).collect();
     let all: Vec<_> = all.into_iter().collect();
     // Run the barriers concurrently, so that leaderless streams delay the batch by at most one election.
-    let mut asked = JoinSet::new();
-    for (place, (account, stream)) in all.iter().enumerate() {
+    let mut barriers = JoinSet::new();
+    for (index, (account, stream)) in all.iter().enumerate() {
         let (streams, account, stream) = (Arc::clone(&streams), (*account).to_owned(), (*stream).to_owned());
-        asked.spawn(async move { (place, streams.catch_up(&account, &stream).await) });
+        barriers.spawn(async move { (index, streams.catch_up(&account, &stream).await) });
     }
-    while let Some(answer) = asked.join_next().await {
-        if let Ok((place, Err(Error::NotAvailable))) = answer {
-            behind.insert(all[place]);
+    while let Some(joined) = barriers.join_next().await {
+        if let Ok((index, Err(Error::NotAvailable))) = joined {
+            unavailable.insert(all[index]);
         }
     }
-    behind
+    unavailable
 }
 
 /// Responses buffered for one account, to be injected together.
-struct Outgoing<'a> {
+struct ResponseBuffer<'a> {
     jetstream: &'a JetStream,
-    waiting: Option<(Arc<Account>, Injection)>,
+    pending: Option<(Arc<Account>, Injection)>,
 }
 
-impl Outgoing<'_> {
-    fn to(&mut self, account: &Arc<Account>) -> &mut Injection {
+impl ResponseBuffer<'_> {
+    fn injection_for(&mut self, account: &Arc<Account>) -> &mut Injection {
         if !self
-            .waiting
+            .pending
             .as_ref()
-            .is_some_and(|(of, _)| Arc::ptr_eq(of, account))
+            .is_some_and(|(buffered_account, _)| Arc::ptr_eq(buffered_account, account))
         {
             self.send();
         }
-        let begin = || (Arc::clone(account), Injection::new(account));
-        &mut self.waiting.get_or_insert_with(begin).1
+        let new_injection = || (Arc::clone(account), Injection::new(account));
+        &mut self.pending.get_or_insert_with(new_injection).1
     }
 
-    fn send(&mut self) -> Injected {
-        match self.waiting.take() {
+    fn send(&mut self) -> InjectionResult {
+        match self.pending.take() {
             Some((_, injection)) => self.jetstream.front.node.inject(injection),
-            None => Injected::default(),
+            None => InjectionResult::default(),
         }
     }
 
     /// Flushes the buffer if it has reached `FLUSH_BYTES`, then waits briefly if a worker's inbox is full.
-    async fn make_room(&mut self) {
+    async fn flush_if_full(&mut self) {
         let size_bytes = self
-            .waiting
+            .pending
             .as_ref()
-            .map_or(0, |(_, waiting)| waiting.size_bytes());
-        if size_bytes < TOGETHER_BYTES || !self.send().full {
+            .map_or(0, |(_, pending)| pending.size_bytes());
+        if size_bytes < FLUSH_BYTES || !self.send().full {
             return;
         }
-        for _ in 0..PAUSES {
+        for _ in 0..MAX_BACKPRESSURE_POLLS {
             if !self.jetstream.front.node.is_full() {
                 return;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(BACKPRESSURE_POLL_INTERVAL).await;
         }
     }
 }
@@ -137,7 +137,7 @@ enum Refusal {
     /// The requester may not read the message.
     Denied,
     /// The stream does not exist or does not allow direct gets.
-    Nobody,
+    NoResponders,
 }
 
 const NOT_FOUND: Refusal = Refusal::Status(404, "Message Not Found");
@@ -145,7 +145,7 @@ const NOT_FOUND: Refusal = Refusal::Status(404, "Message Not Found");
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
         match error {
-            Error::StreamNotFound => Self::Nobody,
+            Error::StreamNotFound => Self::NoResponders,
             Error::TooManySubjects => Self::Status(413, "Too Many Results"),
             Error::NoMessageFound | Error::SequenceNotFound { .. } => NOT_FOUND,
             Error::TooManyRequests => Self::Status(429, "Too Many Requests"),
@@ -155,15 +155,15 @@ impl From<Error> for Refusal {
 }
 
 /// Writes the responses to one request.
-struct Answer<'a, 'b> {
-    outgoing: &'a mut Outgoing<'b>,
+struct Responder<'a, 'b> {
+    outgoing: &'a mut ResponseBuffer<'b>,
     request: &'a Request,
 }
 
-impl Answer<'_, '_> {
+impl Responder<'_, '_> {
     fn push(&mut self, block: &[u8], payload: &[u8]) {
         let reply = &self.request.reply;
-        let injection = self.outgoing.to(&self.request.account);
+        let injection = self.outgoing.injection_for(&self.request.account);
         injection.push(reply, reply, b"", block, payload);
     }
 
@@ -176,38 +176,42 @@ impl Answer<'_, '_> {
         match refusal {
             Refusal::Status(code, text) => self.push(&Builder::status(*code, text).finish(), b""),
             Refusal::Denied => self.push(&super::status::denied(), b""),
-            Refusal::Nobody => {
+            Refusal::NoResponders => {
                 // Flush first, to keep a connection's responses in order.
                 self.outgoing.send();
                 let request = self.request;
                 let subject = format!("{}{}", super::subject::PREFIX, request.subject);
-                let asker = Asker {
+                let requester = Requester {
                     source: request.source,
                     subject: subject.as_bytes(),
                     user: "",
                 };
                 let jetstream = self.outgoing.jetstream;
-                jetstream.tell_nobody(&request.account, asker, &request.reply);
+                jetstream.send_no_responders(&request.account, requester, &request.reply);
             }
         }
     }
 }
 
-async fn give(jetstream: &JetStream, request: &Request, answer: &mut Answer<'_, '_>) -> Result<(), Refusal> {
+async fn handle_one(
+    jetstream: &JetStream,
+    request: &Request,
+    responder: &mut Responder<'_, '_>,
+) -> Result<(), Refusal> {
     let Some(streams) = jetstream.streams() else {
-        return Err(Refusal::Nobody);
+        return Err(Refusal::NoResponders);
     };
-    if request.too_new {
+    if request.requires_newer_api {
         return Err(Refusal::Status(412, "Required Api Level"));
     }
     match Op::parse(&request.subject) {
-        Some(Op::DirectGet { stream }) => by_request(&streams, stream, answer).await,
-        Some(Op::DirectGetLast { stream, subject }) => last(&streams, stream, subject, answer).await,
-        _ => Err(Refusal::Nobody),
+        Some(Op::DirectGet { stream }) => get_by_request(&streams, stream, responder).await,
+        Some(Op::DirectGetLast { stream, subject }) => get_last(&streams, stream, subject, responder).await,
+        _ => Err(Refusal::NoResponders),
     }
 }
 
-fn read(request: &Request) -> Result<MessageGet, Refusal> {
+fn parse_request(request: &Request) -> Result<MessageGet, Refusal> {
     let get = serde_json::from_slice(&request.body);
     // The slower fallback parser treats `null` as an absent field.
     get.or_else(|_| json::read(&request.body, false))
@@ -215,68 +219,74 @@ fn read(request: &Request) -> Result<MessageGet, Refusal> {
 }
 
 /// Gets the last message of the subject in the API subject. The body may only set options, not select a message.
-async fn last(
+async fn get_last(
     streams: &Streams,
     stream: &str,
     subject: &str,
-    answer: &mut Answer<'_, '_>,
+    responder: &mut Responder<'_, '_>,
 ) -> Result<(), Refusal> {
-    let get = match answer.request.body.is_empty() {
+    let get = match responder.request.body.is_empty() {
         true => MessageGet::default(),
-        false => read(answer.request)?,
+        false => parse_request(responder.request)?,
     };
-    if get.is_set() || get.batch != 0 || get.up_to_seq != 0 || get.up_to_time.is_some() {
+    if get.has_selector() || get.batch != 0 || get.up_to_seq != 0 || get.up_to_time.is_some() {
         return Err(Refusal::Status(408, "Bad Request"));
     }
     let get = MessageGet {
         last_by_subj: subject.to_owned(),
         ..get
     };
-    one(streams, stream, &get, answer).await
+    get_one(streams, stream, &get, responder).await
 }
 
-async fn by_request(streams: &Streams, stream: &str, answer: &mut Answer<'_, '_>) -> Result<(), Refusal> {
-    if answer.request.body.is_empty() {
+async fn get_by_request(
+    streams: &Streams,
+    stream: &str,
+    responder: &mut Responder<'_, '_>,
+) -> Result<(), Refusal> {
+    if responder.request.body.is_empty() {
         return Err(Refusal::Status(408, "Empty Request"));
     }
-    let get = read(answer.request)?;
-    if !get.is_set() {
+    let get = parse_request(responder.request)?;
+    if !get.has_selector() {
         return Err(Refusal::Status(408, "Empty Request"));
     }
     let (last, multi) = (!get.last_by_subj.is_empty(), !get.multi_last.is_empty());
-    let both_ends = get.up_to_seq > 0 && get.up_to_time.is_some();
+    let has_both_bounds = get.up_to_seq > 0 && get.up_to_time.is_some();
     let next = !get.next_by_subj.is_empty();
-    if get.is_contradictory() || (last && (get.batch > 0 || multi)) || (next && multi) || both_ends {
+    if get.is_contradictory() || (last && (get.batch > 0 || multi)) || (next && multi) || has_both_bounds {
         return Err(Refusal::Status(408, "Bad Request"));
     }
     match multi || get.batch > 0 {
-        true => several(streams, stream, &get, answer).await,
-        false => one(streams, stream, &get, answer).await,
+        true => get_many(streams, stream, &get, responder).await,
+        false => get_one(streams, stream, &get, responder).await,
     }
 }
 
-async fn one(
+async fn get_one(
     streams: &Streams,
     stream: &str,
     get: &MessageGet,
-    answer: &mut Answer<'_, '_>,
+    responder: &mut Responder<'_, '_>,
 ) -> Result<(), Refusal> {
-    let account = &answer.request.account.name;
-    let message = streams.get_message_here(account, stream, &get.one()).await?;
-    answer.authorize(&message)?;
+    let account = &responder.request.account.name;
+    let message = streams
+        .get_message_local(account, stream, &get.to_single_query())
+        .await?;
+    responder.authorize(&message)?;
     let block = match get.no_hdr {
         true => Vec::new(),
         false => headers(stream, &message).finish(),
     };
-    answer.push(&block, &message.payload);
+    responder.push(&block, &message.payload);
     Ok(())
 }
 
-async fn several(
+async fn get_many(
     streams: &Streams,
     stream: &str,
     get: &MessageGet,
-    answer: &mut Answer<'_, '_>,
+    responder: &mut Responder<'_, '_>,
 ) -> Result<(), Refusal> {
     let multi = !get.multi_last.is_empty();
     let subjects = match (multi, get.next_by_subj.is_empty()) {
@@ -288,7 +298,7 @@ async fn several(
         (false, false) => vec![get.next_by_subj.as_str().into()],
         (false, true) => Vec::new(),
     };
-    let wanted = GetBatch {
+    let query = GetBatch {
         subjects,
         multi_last: multi,
         seq: get.seq,
@@ -299,8 +309,8 @@ async fn several(
         batch: limit(get.batch, MAX_BATCH),
         max_bytes: limit(get.max_bytes, MAX_BATCH_BYTES),
     };
-    let account = &answer.request.account.name;
-    let mut batch = streams.get_batch(account, stream, &wanted).await?;
+    let account = &responder.request.account.name;
+    let mut batch = streams.get_batch(account, stream, &query).await?;
     let mut messages = batch.read().await?;
     if messages.is_empty() {
         return Err(match multi {
@@ -310,26 +320,31 @@ async fn several(
     }
     while !messages.is_empty() {
         for message in &messages {
-            answer.authorize(message)?;
-            push_of_batch(stream, get, message, answer);
+            responder.authorize(message)?;
+            push_batch_message(stream, get, message, responder);
         }
-        answer.outgoing.make_room().await;
+        responder.outgoing.flush_if_full().await;
         messages = batch.read().await?;
     }
-    push_end(multi, &batch.end().await?, answer);
+    push_end_of_batch(multi, &batch.end().await?, responder);
     Ok(())
 }
 
 /// Caps a requested limit at `max`. Zero or less means `max`.
-fn limit(wanted: i64, most: usize) -> usize {
-    match usize::try_from(wanted) {
-        Ok(0) | Err(_) => most,
-        Ok(wanted) => wanted.min(most),
+fn limit(requested: i64, max: usize) -> usize {
+    match usize::try_from(requested) {
+        Ok(0) | Err(_) => max,
+        Ok(requested) => requested.min(max),
     }
 }
 
 /// Appends one message of a batch, with the pending count and last sequence in its headers.
-fn push_of_batch(stream: &str, get: &MessageGet, message: &StoredMessage, answer: &mut Answer<'_, '_>) {
+fn push_batch_message(
+    stream: &str,
+    get: &MessageGet,
+    message: &StoredMessage,
+    responder: &mut Responder<'_, '_>,
+) {
     let block = match get.no_hdr && get.multi_last.is_empty() {
         true => Vec::new(),
         false => headers(stream, message)
@@ -337,10 +352,10 @@ fn push_of_batch(stream: &str, get: &MessageGet, message: &StoredMessage, answer
             .number("Nats-Last-Sequence", message.last_seq)
             .finish(),
     };
-    answer.push(&block, &message.payload);
+    responder.push(&block, &message.payload);
 }
 
-fn push_end(multi: bool, end: &BatchEnd, answer: &mut Answer<'_, '_>) {
+fn push_end_of_batch(multi: bool, end: &BatchEnd, responder: &mut Responder<'_, '_>) {
     let block = Builder::status(204, "EOB")
         .number("Nats-Num-Pending", end.pending)
         .number("Nats-Last-Sequence", end.last_seq);
@@ -348,7 +363,7 @@ fn push_end(multi: bool, end: &BatchEnd, answer: &mut Answer<'_, '_>) {
         true => block.number("Nats-UpTo-Sequence", end.up_to_seq),
         false => block,
     };
-    answer.push(&block.finish(), b"");
+    responder.push(&block.finish(), b"");
 }
 
 /// The message's own headers, plus its stream, subject, sequence and timestamp.

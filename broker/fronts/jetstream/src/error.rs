@@ -14,15 +14,15 @@ pub(crate) struct ApiError {
 }
 
 /// Code of errors that get no response, because the operation may still take effect.
-const UNANSWERED: u16 = 0;
+const NO_RESPONSE: u16 = 0;
 
 /// nats-server's `err_code` for "temporarily unavailable".
 const UNAVAILABLE: u16 = 10008;
 
 impl ApiError {
     /// Whether the error is sent to the client.
-    pub(crate) fn is_answered(&self) -> bool {
-        self.code != UNANSWERED
+    pub(crate) fn should_respond(&self) -> bool {
+        self.code != NO_RESPONSE
     }
 
     /// Whether the service is temporarily unavailable. The request had no effect.
@@ -38,18 +38,18 @@ impl ApiError {
         }
     }
 
-    pub(crate) fn invalid_json(why: impl Display) -> Self {
-        Self::new(400, 10025, format!("invalid JSON: {why}"))
+    pub(crate) fn invalid_json(reason: impl Display) -> Self {
+        Self::new(400, 10025, format!("invalid JSON: {reason}"))
     }
 
     /// The stream configuration is inconsistent or uses an unsupported feature.
-    pub(crate) fn invalid_stream(why: impl Into<String>) -> Self {
-        Self::new(500, 10052, why)
+    pub(crate) fn invalid_stream(reason: impl Into<String>) -> Self {
+        Self::new(500, 10052, reason)
     }
 
     /// The consumer configuration uses an unsupported feature.
-    pub(crate) fn consumer_create(why: impl Into<String>) -> Self {
-        Self::new(500, 10012, why)
+    pub(crate) fn consumer_create(reason: impl Into<String>) -> Self {
+        Self::new(500, 10012, reason)
     }
 
     pub(crate) fn bad_request() -> Self {
@@ -114,15 +114,15 @@ impl ApiError {
     }
 
     /// Converts the error of a node administration request.
-    pub(crate) fn of_node(error: NodeError) -> Self {
+    pub(crate) fn from_node_error(error: NodeError) -> Self {
         match error {
             NodeError::Failed(error) => error.into(),
-            NodeError::Unknown(_) | NodeError::Gone(_) => {
+            NodeError::Unknown(_) | NodeError::Removed(_) => {
                 Self::new(400, 10044, "server is not a member of the cluster")
             }
-            NodeError::NoMember => Self::new(400, 10040, error.to_string()),
+            NodeError::NotMember => Self::new(400, 10040, error.to_string()),
             NodeError::NoSubstitute => Self::new(503, 10075, error.to_string()),
-            NodeError::NoOther => Self::no_peers(error.to_string()),
+            NodeError::NoOtherNode => Self::no_peers(error.to_string()),
             // nats-server has no codes for these: it removes a node even if data is lost.
             NodeError::Ambiguous(_)
             | NodeError::Unreachable(_)
@@ -134,8 +134,8 @@ impl ApiError {
     }
 
     /// No other node can take over.
-    pub(crate) fn no_peers(why: impl Into<String>) -> Self {
-        Self::new(400, 10005, why)
+    pub(crate) fn no_peers(reason: impl Into<String>) -> Self {
+        Self::new(400, 10005, reason)
     }
 
     pub(crate) fn replicas_not_supported() -> Self {
@@ -206,7 +206,7 @@ fn codes(error: &Error) -> (u16, u16) {
         Error::AccountResourcesExceeded => (400, 10002),
         Error::AccountDisabled => (503, 10039),
         Error::NotAvailable | Error::Moving | Error::NodeGone | Error::NodeRolledBack => (503, UNAVAILABLE),
-        Error::OutcomeUnknown => (UNANSWERED, 0),
+        Error::OutcomeUnknown => (NO_RESPONSE, 0),
         Error::StreamSealed => (400, 10109),
         Error::MessageTooLarge => (400, 10054),
         Error::HeaderTooLarge => (400, 10097),

@@ -8,7 +8,7 @@
 
 use std::sync::{Arc, Weak};
 
-use mainstem_core::auth::{Guard, Principal, Reach};
+use mainstem_core::auth::{Guard, Principal, WildcardScope};
 use mainstem_core::reserved;
 use mainstem_core::subject::{is_reserved, tokens};
 use mainstem_routing::permissions::{may_read, may_transform, subjects};
@@ -19,7 +19,7 @@ use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfi
 use super::ack::{self, AckSubject};
 use super::json::request::{ConsumerCreate, MessageGet};
 use super::subject::{Op, PREFIX};
-use super::{backup, is_of_domain, json, tap};
+use super::{backup, is_domain_api_subject, json, tap};
 use crate::FrontContext;
 
 /// Authorizes restricted users' requests to the JetStream API.
@@ -64,19 +64,19 @@ impl Catalog for ApiGuard {
 
 /// Whether a frontend keeps its state or a queue in this stream.
 pub(crate) fn is_managed(stream: &str) -> bool {
-    mainstem_streams::StreamKind::of_reserved_name(stream).is_some()
+    mainstem_streams::StreamKind::from_reserved_name(stream).is_some()
 }
 
 /// An API subject without its prefix.
-fn request_of(subject: &[u8]) -> Option<&[u8]> {
-    match is_of_domain(subject) {
+fn strip_api_prefix(subject: &[u8]) -> Option<&[u8]> {
+    match is_domain_api_subject(subject) {
         true => subject.splitn(4, |&byte| byte == b'.').nth(3),
         false => subject.strip_prefix(PREFIX.as_bytes()),
     }
 }
 
-pub(super) fn op_of(subject: &[u8]) -> Option<Op<'_>> {
-    Op::parse(std::str::from_utf8(request_of(subject)?).ok()?)
+pub(super) fn parse_op(subject: &[u8]) -> Option<Op<'_>> {
+    Op::parse(std::str::from_utf8(strip_api_prefix(subject)?).ok()?)
 }
 
 /// Whether the response can contain stored messages or their subjects, and so must be checked against the user's read
@@ -96,7 +96,7 @@ pub(super) fn pull_target<'a>(subject: &'a [u8], payload: &[u8]) -> Option<(&'a 
             .then(|| AckSubject::parse(subject))??;
         return Some((ack.stream, ack.consumer));
     }
-    match op_of(subject)? {
+    match parse_op(subject)? {
         Op::Next { stream, consumer } => Some((stream, consumer)),
         _ => None,
     }
@@ -108,7 +108,7 @@ pub(super) fn may_pull(
     (stream, consumer): (&str, &str),
     catalog: &impl Catalog,
 ) -> bool {
-    !principal.denies_any(b">", Reach::All)
+    !principal.denies_any(b">", WildcardScope::All)
         || catalog
             .consumer(&principal.account().name, stream, consumer)
             .is_none_or(|config| may_share(principal, stream, &config, catalog))
@@ -148,19 +148,19 @@ pub(super) fn may_keep_pulling(
 /// restore.
 pub(super) fn records_owner(subject: &[u8]) -> bool {
     matches!(
-        op_of(subject),
+        parse_op(subject),
         Some(Op::ConsumerCreate(_) | Op::Transfer(_) | Op::StreamCreate { .. } | Op::StreamUpdate { .. })
     )
 }
 
 fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl Catalog) -> bool {
-    let Some(request) = request_of(subject) else {
+    let Some(request) = strip_api_prefix(subject) else {
         let stream = tap::stream_of(subject).filter(|stream| is_managed(stream));
         return stream.is_none_or(|stream| may_use_managed(principal, stream, true))
             && pull_target(subject, payload).is_none_or(|target| may_pull(principal, target, catalog));
     };
     // A domain's prefix is an alias for the plain one.
-    if is_of_domain(subject) && principal.denies_publish(&[PREFIX.as_bytes(), request].concat()) {
+    if is_domain_api_subject(subject) && principal.denies_publish(&[PREFIX.as_bytes(), request].concat()) {
         return false;
     }
     let op = std::str::from_utf8(request).ok().and_then(Op::parse);
@@ -224,7 +224,7 @@ fn may_access_messages(
         Op::StreamImport { .. } => principal.has_full_access() && principal.may_manage(b">"),
         Op::Next { consumer, .. } => may_pull(principal, (stream, consumer), catalog),
         Op::Transfer(transfer) if transfer.is_restore => {
-            backup::config_of(stream, payload).is_none_or(|config| {
+            backup::restored_config(stream, payload).is_none_or(|config| {
                 may_access_messages(
                     principal,
                     (Op::StreamCreate { stream }, stream),
@@ -279,7 +279,7 @@ fn may_use_managed(principal: &Principal, stream: &str, only_reads: bool) -> boo
             reserved::UNDELIVERABLE | reserved::MQTT_MESSAGES | reserved::MQTT_RETAINED
         ) =>
         {
-            principal.has_full_access() && principal.may_receive_all(b">", Reach::All)
+            principal.has_full_access() && principal.may_receive_all(b">", WildcardScope::All)
         }
         None => principal.has_full_access(),
     }
@@ -327,7 +327,7 @@ fn may_configure(principal: &Principal, new: &StreamConfig, old: Option<&StreamC
         routing(new) != old.map(routing).unwrap_or_default() || (is_managed(&new.name) && after != before);
     // Removed subjects are checked too: their messages stay, and later checks could not tell that from the configuration.
     let may_capture = |subject: &Vec<u8>| {
-        !principal.denies_any(subject, Reach::All)
+        !principal.denies_any(subject, WildcardScope::All)
             && (tokens(subject).next() != Some(b"$QUEUE") || principal.may_manage(b"$QUEUE.*"))
     };
     let mut transforms = new

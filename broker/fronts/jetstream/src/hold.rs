@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::{Injection, Run};
-use mainstem_streams::{Place, StreamRef, Streams};
+use mainstem_streams::{LeaderLocation, StreamRef, Streams};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -15,32 +15,32 @@ use tokio::time::Instant;
 use super::{JetStream, status};
 
 /// Limit on the total size of held messages. Messages beyond it get "no responders".
-const ROOM_KIB: usize = 64 << 10;
+const MAX_HELD_KIB: usize = 64 << 10;
 
 /// Time limit for waiting for a leader. An election takes one to two seconds.
-const PATIENCE: Duration = Duration::from_secs(4);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Delay before each check, so that two nodes that each take the other for the leader do not bounce messages in a busy loop.
-const PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The runtime and the memory budget for held messages.
-pub(super) struct Hold {
+pub(super) struct HoldBuffer {
     /// Runs the waiting tasks. Unset until JetStream is opened.
     pub(super) runtime: OnceLock<Handle>,
-    room: Arc<Semaphore>,
+    budget_kib: Arc<Semaphore>,
 }
 
-impl Default for Hold {
+impl Default for HoldBuffer {
     fn default() -> Self {
         Self {
             runtime: OnceLock::new(),
-            room: Arc::new(Semaphore::new(ROOM_KIB)),
+            budget_kib: Arc::new(Semaphore::new(MAX_HELD_KIB)),
         }
     }
 }
 
 /// A run of messages that waits for one stream's leader.
-struct Held {
+struct HeldRun {
     account: Arc<Account>,
     stream: StreamRef,
     subject: Bytes,
@@ -51,43 +51,48 @@ struct Held {
 
 impl JetStream {
     /// Holds a run until its stream has a reachable leader. Returns false if the stream is unknown or the budget is exhausted.
-    pub(super) fn hold(self: &Arc<Self>, account: &Arc<Account>, stream: &str, run: &Run<'_>) -> bool {
+    pub(super) fn hold_until_leader(
+        self: &Arc<Self>,
+        account: &Arc<Account>,
+        stream: &str,
+        run: &Run<'_>,
+    ) -> bool {
         let streams = self.streams();
         let found = streams.and_then(|streams| Some((streams.find(&account.name, stream).ok()?, streams)));
         let (Some((stream, streams)), Some(runtime)) = (found, self.hold.runtime.get()) else {
             return false;
         };
-        let held = Held::new(account, stream, run);
+        let held = HeldRun::new(account, stream, run);
         let kib = u32::try_from(held.messages.size_bytes() / 1024 + 1).unwrap_or(u32::MAX);
-        let Ok(room) = Arc::clone(&self.hold.room).try_acquire_many_owned(kib) else {
+        let Ok(permit) = Arc::clone(&self.hold.budget_kib).try_acquire_many_owned(kib) else {
             return false;
         };
         let jetstream = Arc::clone(self);
         runtime.spawn(async move {
-            match jetstream.is_answered_for(&streams, &held.stream).await {
+            match jetstream.wait_for_leader(&streams, &held.stream).await {
                 true => drop(jetstream.front.node.inject(held.messages)),
-                false => jetstream.give_up(&held),
+                false => jetstream.abandon_held(&held),
             }
-            drop(room);
+            drop(permit);
         });
         true
     }
 
     /// Waits until the stream has a reachable leader. Returns false on timeout.
-    async fn is_answered_for(&self, streams: &Streams, stream: &StreamRef) -> bool {
-        let until = Instant::now() + PATIENCE;
-        while Instant::now() < until {
-            tokio::time::sleep(PAUSE).await;
-            match streams.place_when_led(stream).await {
-                Place::Here => return true,
-                Place::There(node) if self.front.node.is_connected(node) => return true,
-                Place::There(_) | Place::Nowhere => {}
+    async fn wait_for_leader(&self, streams: &Streams, stream: &StreamRef) -> bool {
+        let deadline = Instant::now() + LEADER_TIMEOUT;
+        while Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            match streams.await_leader_location(stream).await {
+                LeaderLocation::Local => return true,
+                LeaderLocation::Remote(node) if self.front.node.is_connected(node) => return true,
+                LeaderLocation::Remote(_) | LeaderLocation::Unknown => {}
             }
         }
         false
     }
 
-    fn give_up(&self, held: &Held) {
+    fn abandon_held(&self, held: &HeldRun) {
         let block = status::no_responders(&held.subject);
         for reply in &held.replies {
             self.send(&held.account, reply, &block, b"");
@@ -95,7 +100,7 @@ impl JetStream {
     }
 }
 
-impl Held {
+impl HeldRun {
     fn new(account: &Arc<Account>, stream: StreamRef, run: &Run<'_>) -> Self {
         let mut messages = Injection::new(account).captured();
         let mut replies = Vec::new();

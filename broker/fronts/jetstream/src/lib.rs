@@ -24,26 +24,26 @@
 mod ack;
 mod advisory;
 mod api;
-mod asker;
 mod backup;
 mod batch;
+mod client_only;
 mod config;
 mod context;
 mod direct;
-mod elsewhere;
 mod error;
+mod events;
+mod forward;
 mod guard;
-mod guest;
 mod hold;
 mod json;
 mod monitor;
 mod ops;
-mod outlet;
 mod owner;
 mod peek;
 mod publish;
 mod pull;
 mod puller;
+mod requester;
 mod sources;
 mod status;
 mod subject;
@@ -54,7 +54,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwapOption;
 use mainstem_core::account::{Account, AccountId};
-use mainstem_core::{Gate, Injection, Source, Tap, TapId};
+use mainstem_core::{BackpressureGate, Injection, Source, Tap, TapId};
 pub(crate) use mainstem_record::headers;
 use mainstem_routing::sources::Sources;
 use mainstem_streams::{Service, Streams};
@@ -62,51 +62,51 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use api::{Api, Counts};
-use asker::Asker;
-use hold::Hold;
+use api::{Api, ApiCounters};
+use hold::HoldBuffer;
 use json::info::ApiStats;
-use tap::{AckTap, HandedOver};
+use requester::Requester;
+use tap::{AckTap, ForwardedPublishes};
 
-pub use config::{Enabled, JetStreamConfig, RequestLimits};
+pub use client_only::ClientOnlyFront;
+pub use config::{EnabledAccounts, JetStreamConfig, RequestLimits};
 pub use context::{FrontContext, Peers};
 pub use guard::ApiGuard;
-pub use guest::GuestFront;
 pub use json::version::API_LEVEL;
 pub use monitor::{JetStreamVarz, NOT_LEADER, register};
 pub use subject::PREFIX as API_PREFIX;
 pub use tap::TRACE_CHANNEL;
 
 /// Number of backpressure gates that consumers share. A closed gate pauses all of its consumers for 10 ms.
-const GATES: usize = 1024;
+const GATE_COUNT: usize = 1024;
 
 /// The JetStream service of the NATS frontend.
 pub struct JetStream {
     front: Arc<FrontContext>,
     config: JetStreamConfig,
     /// The currently configured memory and store limits in bytes, for monitoring.
-    bounds: [AtomicU64; 2],
+    storage_limits: [AtomicU64; 2],
     /// `None` before [`JetStream::open`] and after [`JetStream::close`].
     streams: ArcSwapOption<Streams>,
     api: Api,
-    hold: Hold,
+    hold: HoldBuffer,
     peeks: Arc<Semaphore>,
-    transfers: backup::Slots,
+    transfers: backup::TransferSlots,
     pub sources: Arc<Sources>,
     batches: Arc<batch::Batches>,
     /// Accounts whose taps are installed.
-    tapped: Mutex<Vec<Tapped>>,
+    account_taps: Mutex<Vec<AccountTaps>>,
     system_tap: ArcSwapOption<TapId>,
     /// Backpressure gates, closed while the recipients of deliveries are behind.
-    gates: Box<[Arc<Gate>]>,
+    gates: Box<[Arc<BackpressureGate>]>,
 }
 
 /// An account's JetStream taps and API counters.
-struct Tapped {
+struct AccountTaps {
     account: String,
     /// Whether the account has JetStream. If not, its requests are refused.
     enabled: Arc<AtomicBool>,
-    counts: Arc<Counts>,
+    counts: Arc<ApiCounters>,
     /// The API taps: for the plain prefix, then for the domain prefix.
     taps: Vec<Arc<dyn Tap>>,
     acks: Arc<AckTap>,
@@ -114,7 +114,7 @@ struct Tapped {
     ids: Vec<TapId>,
 }
 
-impl Tapped {
+impl AccountTaps {
     fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Relaxed)
     }
@@ -123,25 +123,25 @@ impl Tapped {
 impl JetStream {
     /// Creates the service, which also receives the stream service's events. It serves nothing before [`JetStream::open`].
     pub fn new(front: &Arc<FrontContext>, config: JetStreamConfig) -> Arc<Self> {
-        let bounds = [config.max_memory_bytes, config.max_store_bytes].map(AtomicU64::new);
+        let storage_limits = [config.max_memory_bytes, config.max_store_bytes].map(AtomicU64::new);
         let jetstream = Arc::new(Self {
             front: Arc::clone(front),
             batches: batch::Batches::new(&front.node, &config),
-            bounds,
+            storage_limits,
             config,
             streams: ArcSwapOption::empty(),
             api: Api::default(),
-            hold: Hold::default(),
+            hold: HoldBuffer::default(),
             peeks: Arc::new(Semaphore::new(peek::MAX_PEEKS)),
-            transfers: backup::Slots::default(),
+            transfers: backup::TransferSlots::default(),
             sources: Sources::new(&front.node, &front.access),
-            tapped: Mutex::default(),
+            account_taps: Mutex::default(),
             system_tap: ArcSwapOption::empty(),
-            gates: (0..GATES).map(|_| Gate::new()).collect(),
+            gates: (0..GATE_COUNT).map(|_| BackpressureGate::new()).collect(),
         });
         if front.cluster().is_some() {
-            let handed_over = HandedOver(Arc::downgrade(&jetstream));
-            front.node.set_forwarded(Arc::new(handed_over));
+            let forwarded = ForwardedPublishes(Arc::downgrade(&jetstream));
+            front.node.set_forward_receiver(Arc::new(forwarded));
         }
         front.set_jetstream(Arc::clone(&jetstream));
         jetstream
@@ -150,7 +150,7 @@ impl JetStream {
     /// Starts serving `streams`, with API requests handled by tasks on `runtime`.
     pub fn open(self: &Arc<Self>, streams: Arc<Streams>, runtime: &Handle) {
         self.hold.runtime.get_or_init(|| runtime.clone());
-        streams.serve(Service::JetStream, self, elsewhere::asked);
+        streams.serve(Service::JetStream, self, forward::handle_forwarded);
         self.sources.open(&streams, runtime);
         self.streams.store(Some(streams));
         api::start(self, runtime);
@@ -163,20 +163,20 @@ impl JetStream {
     ///
     /// Returns the accounts that have JetStream but are no longer in `enabled`. They keep it, and their streams, until the
     /// process exits.
-    pub fn tap_accounts(self: &Arc<Self>, enabled: &Enabled) -> Vec<String> {
-        let mut tapped = self.tapped.lock();
+    pub fn tap_accounts(self: &Arc<Self>, enabled: &EnabledAccounts) -> Vec<String> {
+        let mut tapped = self.account_taps.lock();
         let mut kept = Vec::new();
         for account in self.front.node.accounts.all().iter() {
             if account.name == self.front.system_account {
                 continue;
             }
             let known = tapped.iter().position(|tapped| tapped.account == account.name);
-            let place = known.unwrap_or_else(|| {
+            let index = known.unwrap_or_else(|| {
                 tapped.push(tap::add(self, account));
                 tapped.len() - 1
             });
-            match (tapped[place].is_enabled(), enabled.contains(&account.name)) {
-                (false, true) => tap::enable(account, &mut tapped[place]),
+            match (tapped[index].is_enabled(), enabled.contains(&account.name)) {
+                (false, true) => tap::enable(account, &mut tapped[index]),
                 (true, false) => kept.push(account.name.clone()),
                 _ => {}
             }
@@ -185,12 +185,12 @@ impl JetStream {
     }
 
     /// Finds the tap for a message that another node forwarded.
-    fn tap_of(&self, source: Source, subject: &[u8]) -> Option<Arc<dyn Tap>> {
+    fn tap_for_forwarded(&self, source: Source, subject: &[u8]) -> Option<Arc<dyn Tap>> {
         let account = self.front.node.accounts.get(source.account)?;
-        let tapped = self.tapped.lock();
+        let tapped = self.account_taps.lock();
         let tapped = tapped.iter().find(|tapped| tapped.account == account.name)?;
         let is_api = subject.starts_with(subject::PREFIX.as_bytes());
-        match (is_api, is_of_domain(subject)) {
+        match (is_api, is_domain_api_subject(subject)) {
             (true, _) => tapped.taps.first().cloned(),
             (false, true) => tapped.taps.get(1).cloned(),
             (false, false) => Some(Arc::clone(&tapped.acks) as Arc<dyn Tap>),
@@ -199,14 +199,14 @@ impl JetStream {
 
     /// Names of accounts that have JetStream.
     pub fn enabled_accounts(&self) -> Vec<String> {
-        let tapped = self.tapped.lock();
+        let tapped = self.account_taps.lock();
         let enabled = tapped.iter().filter(|tapped| tapped.is_enabled());
         enabled.map(|tapped| tapped.account.clone()).collect()
     }
 
     /// An account's API request counters.
     fn api_stats(&self, account: &str) -> ApiStats {
-        let tapped = self.tapped.lock();
+        let tapped = self.account_taps.lock();
         let found = tapped.iter().find(|tapped| tapped.account == account);
         found.map(|tapped| tapped.counts.stats(0)).unwrap_or_default()
     }
@@ -219,11 +219,11 @@ impl JetStream {
     }
 
     /// Removes JetStream from the frontend, so that requests get "no responders".
-    pub async fn retire(&self) {
+    pub async fn uninstall(&self) {
         self.close();
         self.front.forget_jetstream();
-        let tapped = std::mem::take(&mut *self.tapped.lock());
-        for Tapped { account, ids, .. } in tapped {
+        let tapped = std::mem::take(&mut *self.account_taps.lock());
+        for AccountTaps { account, ids, .. } in tapped {
             let account = self.account(&account);
             ids.iter().for_each(|id| account.remove_tap(id));
         }
@@ -231,13 +231,16 @@ impl JetStream {
             self.account(&self.front.system_account).remove_tap(&id);
         }
         // Cached routes still refer to the removed taps.
-        self.front.node.ask_all(|worker| worker.invalidate_routes()).await;
+        self.front
+            .node
+            .query_workers(|worker| worker.invalidate_routes())
+            .await;
     }
 
     /// Updates the memory and store limits that monitoring reports.
-    pub fn set_bounds(&self, max_memory_bytes: u64, max_store_bytes: u64) {
-        self.bounds[0].store(max_memory_bytes, Ordering::Relaxed);
-        self.bounds[1].store(max_store_bytes, Ordering::Relaxed);
+    pub fn set_storage_limits(&self, max_memory_bytes: u64, max_store_bytes: u64) {
+        self.storage_limits[0].store(max_memory_bytes, Ordering::Relaxed);
+        self.storage_limits[1].store(max_store_bytes, Ordering::Relaxed);
     }
 
     pub fn config(&self) -> &JetStreamConfig {
@@ -258,13 +261,13 @@ impl JetStream {
 
     /// Notifies the stream service of a new subscription, which push consumers may be waiting for.
     #[inline]
-    pub fn subscribed(&self, account: AccountId, filter: &[u8]) {
+    pub fn on_subscribe(&self, account: AccountId, filter: &[u8]) {
         let streams = self.streams.load();
         let Some(streams) = streams.as_ref().filter(|streams| streams.awaits_subscribers()) else {
             return;
         };
         if let Some(account) = self.front.node.accounts.get(account) {
-            streams.subscribed(&account.name, filter);
+            streams.on_subscribed(&account.name, filter);
         }
     }
 
@@ -273,18 +276,18 @@ impl JetStream {
     }
 
     /// Sends a "no responders" status to the requester, unless its client did not opt in to that status.
-    fn tell_nobody(&self, account: &Arc<Account>, asker: Asker<'_>, reply: &[u8]) {
+    fn send_no_responders(&self, account: &Arc<Account>, requester: Requester<'_>, reply: &[u8]) {
         if reply.is_empty() {
             return;
         }
-        if asker.source.conn != 0 {
+        if requester.source.conn != 0 {
             return self
                 .front
                 .node
-                .tell_nobody_there(asker.source, asker.subject, reply);
+                .report_no_responders(requester.source, requester.subject, reply);
         }
         // A former leader forwarded the request, so only the reply subject is known.
-        self.send(account, reply, &status::no_responders(asker.subject), b"");
+        self.send(account, reply, &status::no_responders(requester.subject), b"");
     }
 
     /// Sends one message to the subscribers of `to`.
@@ -296,7 +299,7 @@ impl JetStream {
 }
 
 /// Whether the subject starts with `$JS.<domain>.API.` rather than `$JS.ACK.` or `$JS.FC.`.
-fn is_of_domain(subject: &[u8]) -> bool {
+fn is_domain_api_subject(subject: &[u8]) -> bool {
     let mut tokens = mainstem_core::subject::tokens(subject).skip(1);
     // A stream may be named `API`.
     let is_ack = matches!(tokens.next(), Some(b"ACK" | b"FC"));
@@ -311,12 +314,12 @@ fn now_ns() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::is_of_domain;
+    use super::is_domain_api_subject;
 
     #[test]
-    fn an_acknowledgement_is_no_request_whatever_its_stream_is_called() {
-        assert!(is_of_domain(b"$JS.hub.API.INFO"));
-        assert!(!is_of_domain(b"$JS.ACK.API.c.1.2.3.4.5"));
-        assert!(!is_of_domain(b"$JS.FC.API.c.1"));
+    fn ack_subject_of_a_stream_named_api_is_not_an_api_request() {
+        assert!(is_domain_api_subject(b"$JS.hub.API.INFO"));
+        assert!(!is_domain_api_subject(b"$JS.ACK.API.c.1.2.3.4.5"));
+        assert!(!is_domain_api_subject(b"$JS.FC.API.c.1"));
     }
 }

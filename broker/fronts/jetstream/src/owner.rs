@@ -65,6 +65,6 @@ pub(super) async fn should_record(jetstream: &JetStream, request: &Request) -> b
     let Some(streams) = jetstream.streams().filter(|_| needs_owner && request.enabled) else {
         return false;
     };
-    let level = tokio::time::timeout(ACTIVATION_TIMEOUT, streams.level_4()).await;
-    matches!(level, Ok(Ok(Some(_))))
+    let format = tokio::time::timeout(ACTIVATION_TIMEOUT, streams.require_format_4()).await;
+    matches!(format, Ok(Ok(Some(_))))
 }

@@ -49,7 +49,7 @@ pub(super) fn try_start(
     body: &[u8],
 ) -> bool {
     let (Some(StreamKind::Queue), Ok(Request { batch }), Some(streams), Some(runtime)) = (
-        StreamKind::of_reserved_name(stream),
+        StreamKind::from_reserved_name(stream),
         serde_json::from_slice(body),
         jetstream.streams(),
         jetstream.hold.runtime.get(),

@@ -9,19 +9,19 @@ use mainstem_streams::error::Error;
 use mainstem_streams::timed;
 
 use super::error::{ApiError, MessageFeature};
-use super::outlet::Answers;
+use super::events::PubAckWriter;
 use super::{JetStream, headers};
 
 /// The feature headers that a publish may carry.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Allowed {
+pub(super) struct AllowedHeaders {
     increment: bool,
     /// TTL and schedule headers, which routing validates.
     timed: bool,
     batch: bool,
 }
 
-impl Allowed {
+impl AllowedHeaders {
     pub(super) fn in_batch(stream: &StreamRef) -> Self {
         Self {
             increment: stream.is_counter(),
@@ -34,13 +34,13 @@ impl Allowed {
 impl Admission for JetStream {
     fn admit<'a>(&self, stream: &StreamRef, reply: &[u8], headers: &'a [u8]) -> Option<Conditions<'a>> {
         let refuse = |error: &ApiError| {
-            if !reply.is_empty() && !stream.is_silent() {
-                let mut answers = Answers::new(&self.account(stream.account()));
-                answers.refused(reply, stream.name(), error);
-                answers.send(&self.front.node);
+            if !reply.is_empty() && !stream.is_no_ack() {
+                let mut pub_acks = PubAckWriter::new(&self.account(stream.account()));
+                pub_acks.push_refused(reply, stream.name(), error);
+                pub_acks.send(&self.front.node);
             }
         };
-        let allowed = Allowed {
+        let allowed = AllowedHeaders {
             increment: stream.is_counter(),
             timed: stream.is_timed(),
             batch: false,
@@ -53,13 +53,13 @@ impl Admission for JetStream {
     }
 
     fn take_batched(&self, to: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool {
-        self.batches.take(to, message, reply)
+        self.batches.try_accept(to, message, reply)
     }
 }
 
 /// Parses a publish's conditions. Fails if it requests something invalid or unsupported.
 #[inline]
-fn parse<'a>(reply: &[u8], headers: &'a [u8], allowed: Allowed) -> Result<Conditions<'a>, ApiError> {
+fn parse<'a>(reply: &[u8], headers: &'a [u8], allowed: AllowedHeaders) -> Result<Conditions<'a>, ApiError> {
     match headers {
         _ if reply.ends_with(super::batch::FAST_SUFFIX) => {
             Err(ApiError::message_feature(MessageFeature::FastBatch))
@@ -70,9 +70,9 @@ fn parse<'a>(reply: &[u8], headers: &'a [u8], allowed: Allowed) -> Result<Condit
 }
 
 /// Parses the conditions in one pass over the headers. If a header is repeated, the first value wins.
-pub(super) fn conditions(block: &[u8], allowed: Allowed) -> Result<Conditions<'_>, ApiError> {
+pub(super) fn conditions(block: &[u8], allowed: AllowedHeaders) -> Result<Conditions<'_>, ApiError> {
     let mut conditions = Conditions::default();
-    let mut seen = Seen::default();
+    let mut seen = SeenHeaders::default();
     for (name, value) in headers::lines(block) {
         let Some(name) = name.strip_prefix(b"Nats-") else {
             continue;
@@ -80,7 +80,7 @@ pub(super) fn conditions(block: &[u8], allowed: Allowed) -> Result<Conditions<'_
         seen.timed |= name == b"TTL" || name.starts_with(b"Schedule");
         let is_allowed = (allowed.increment && name == b"Incr") || (allowed.batch && name == b"Batch-Id");
         if !value.is_empty() && !is_allowed {
-            seen.line(name, value, &mut conditions)?;
+            seen.apply_header(name, value, &mut conditions)?;
         }
     }
     if seen.timed && !allowed.timed {
@@ -94,15 +94,15 @@ pub(super) fn conditions(block: &[u8], allowed: Allowed) -> Result<Conditions<'_
 
 /// Headers already seen, where [`Conditions`] does not record that.
 #[derive(Default)]
-struct Seen {
+struct SeenHeaders {
     expected_subject: bool,
     timed: bool,
     rollup: bool,
 }
 
-impl Seen {
+impl SeenHeaders {
     /// Applies one header. `name` lacks the `Nats-` prefix.
-    fn line<'a>(
+    fn apply_header<'a>(
         &mut self,
         name: &[u8],
         value: &'a [u8],
@@ -131,7 +131,7 @@ impl Seen {
                 self.rollup = true;
                 conditions.rollup = rollup(value)?;
             }
-            other => return unbuilt(other, value).map_or(Ok(()), Err),
+            other => return disabled_feature_error(other, value).map_or(Ok(()), Err),
         }
         Ok(())
     }
@@ -143,14 +143,14 @@ fn rollup(value: &[u8]) -> Result<Rollup, ApiError> {
         b"all" => Ok(Rollup::All),
         other => {
             let value = String::from_utf8_lossy(other);
-            let why = format!("rollup value invalid: {value:?}");
-            Err(ApiError::from(Error::RollupFailed(why.into())))
+            let reason = format!("rollup value invalid: {value:?}");
+            Err(ApiError::from(Error::RollupFailed(reason.into())))
         }
     }
 }
 
 /// Returns the error for a header that needs a feature the stream does not enable. `name` lacks the `Nats-` prefix.
-fn unbuilt(name: &[u8], value: &[u8]) -> Option<ApiError> {
+fn disabled_feature_error(name: &[u8], value: &[u8]) -> Option<ApiError> {
     let feature = match name {
         b"Incr" if is_integer(value) => MessageFeature::Counter,
         b"Incr" => return Some(ApiError::new(400, 10171, "message counter increment is invalid")),
@@ -174,7 +174,7 @@ mod tests {
 
     fn read(lines: &str) -> Result<String, u16> {
         let block = format!("NATS/1.0\r\n{lines}\r\n\r\n");
-        parse(b"r", block.as_bytes(), Allowed::default())
+        parse(b"r", block.as_bytes(), AllowedHeaders::default())
             .map(|conditions| format!("{conditions:?}"))
             .map_err(|error| error.err_code)
     }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_stream_does_is_refused() {
+    fn invalid_or_disabled_feature_headers_are_refused() {
         assert_eq!(read("Nats-TTL: 1s"), Err(10166));
         for valid in ["never", "NEVER", "60"] {
             assert_eq!(read(&format!("Nats-TTL: {valid}")), Err(10166), "{valid}");
@@ -215,12 +215,12 @@ mod tests {
         assert_eq!(read("Nats-Schedule: @at 2040-01-01T00:00:00Z"), Err(10188));
         assert_eq!(read("Nats-Rollup: half"), Err(10111));
         assert_eq!(read("Nats-Expected-Last-Subject-Sequence-Subject: a"), Err(10193));
-        let fast = parse(b"_INBOX.x.id.10.ok.1.0.$FI", b"", Allowed::default());
+        let fast = parse(b"_INBOX.x.id.10.ok.1.0.$FI", b"", AllowedHeaders::default());
         assert_eq!(fast.map_err(|error| error.err_code).err(), Some(10205));
     }
 
     #[test]
-    fn what_means_nothing_is_stored() {
+    fn empty_and_unknown_headers_are_accepted() {
         for lines in ["Nats-TTL:", "Nats-Other: 1", "Nats-Msg-Id:"] {
             assert!(read(lines).is_ok(), "{lines}");
         }

@@ -21,7 +21,7 @@ pub(crate) fn parse(body: &[u8], reply: Bytes) -> Result<PullRequest, String> {
         ..PullRequest::default()
     };
     if body.starts_with(b"{") {
-        return read(&next(body)?, request);
+        return apply_json(&parse_json(body)?, request);
     }
     let batch = std::str::from_utf8(body).ok().and_then(|text| text.parse().ok());
     Ok(PullRequest {
@@ -40,7 +40,7 @@ pub(crate) fn write(request: &PullRequest) -> String {
         max_bytes,
         idle_heartbeat_ns,
         reply: _,
-        asker: _,
+        requester: _,
         window,
         priority,
         is_bare,
@@ -49,7 +49,7 @@ pub(crate) fn write(request: &PullRequest) -> String {
         return batch.to_string();
     }
     let priority = priority.as_deref().map_or_else(String::new, write_priority);
-    let window = window.map_or_else(String::new, |Window { seen, room }| {
+    let window = window.map_or_else(String::new, |Window { seen, credit: room }| {
         format!(r#","mainstem_window":[{seen},{room}]"#)
     });
     format!(
@@ -57,22 +57,22 @@ pub(crate) fn write(request: &PullRequest) -> String {
     )
 }
 
-fn write_priority(asked: &PullPriority) -> String {
-    let [group, id] = [&asked.group, &asked.pin_id].map(|text| serde_json::Value::from(text.as_str()));
+fn write_priority(options: &PullPriority) -> String {
+    let [group, id] = [&options.group, &options.pin_id].map(|text| serde_json::Value::from(text.as_str()));
     format!(
         r#","group":{group},"id":{id},"min_pending":{},"min_ack_pending":{},"priority":{}"#,
-        asked.min_pending, asked.min_ack_pending, asked.priority
+        options.min_pending, options.min_ack_pending, options.priority
     )
 }
 
-fn next(body: &[u8]) -> Result<Next, String> {
+fn parse_json(body: &[u8]) -> Result<Next, String> {
     serde_json::from_slice(body).or_else(|error| {
         // async-nats sends `null` for unset fields, which only the slower fallback parser accepts.
         json::read(body, false).map_err(|_| error.to_string())
     })
 }
 
-fn read(next: &Next, request: PullRequest) -> Result<PullRequest, String> {
+fn apply_json(next: &Next, request: PullRequest) -> Result<PullRequest, String> {
     if next.idle_heartbeat > 0 && next.idle_heartbeat.saturating_mul(2) > next.expires {
         return Err("heartbeat value too large".to_owned());
     }
@@ -96,7 +96,9 @@ fn read(next: &Next, request: PullRequest) -> Result<PullRequest, String> {
         priority: (priority != PullPriority::default()).then(|| Box::new(priority)),
         max_bytes: positive(next.max_bytes),
         idle_heartbeat_ns: positive(next.idle_heartbeat),
-        window: next.mainstem_window.map(|(seen, room)| Window { seen, room }),
+        window: next
+            .mainstem_window
+            .map(|(seen, room)| Window { seen, credit: room }),
         ..request
     })
 }
@@ -106,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form() {
+    fn all_pull_request_forms_parse() {
         let parse = |body: &str| super::parse(body.as_bytes(), Bytes::from_static(b"r"));
         assert_eq!(parse("").unwrap().batch, 1);
         assert_eq!(parse(" 25 ").unwrap().batch, 25);
@@ -120,7 +122,7 @@ mod tests {
             max_bytes: 3,
             idle_heartbeat_ns: 4,
             reply: Bytes::from_static(b"r"),
-            asker: Bytes::new(),
+            requester: Bytes::new(),
             window: None,
             priority: Some(Box::new(PullPriority {
                 group: "g".into(),

@@ -6,28 +6,28 @@
 use std::sync::Arc;
 
 use mainstem_core::account::Account;
-use mainstem_core::auth::{Reach, Reader};
+use mainstem_core::auth::{Reader, WildcardScope};
 use mainstem_core::{Entry, Run, Source, Span, address, subject};
 use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::{ConsumerRef, Target, timed};
 
 use super::JetStream;
-use super::asker::Asker;
 use super::guard::{self, ApiGuard};
+use super::requester::Requester;
 use super::{headers, status};
 
 /// Names a user with subscribe deny rules. A node that does not know the user refuses the request. Requires format 4.
-const HEADER: &str = "Mainstem-Puller";
+const RESTRICTED_USER_HEADER: &str = "Mainstem-Puller";
 /// Names any user. Requires format 5.
 const USER_HEADER: &str = timed::USER;
 
 /// The format version that all nodes support.
-pub(super) fn level(jetstream: &JetStream) -> u32 {
+pub(super) fn format_version(jetstream: &JetStream) -> u32 {
     jetstream
         .streams()
-        .map_or(0, |streams| match streams.load_level() {
+        .map_or(0, |streams| match streams.load_format_version() {
             active @ 5.. => active,
-            active => active.max(streams.cluster_level()),
+            active => active.max(streams.supported_format_version()),
         })
 }
 
@@ -70,12 +70,12 @@ pub(super) fn named_reader(jetstream: &JetStream, account: &Arc<Account>, user: 
 
 fn restricted_user(block: &[u8]) -> Option<String> {
     let mut user = Vec::new();
-    address::token_to_name(headers::value(block, HEADER)?, &mut user);
+    address::token_to_name(headers::value(block, RESTRICTED_USER_HEADER)?, &mut user);
     Some(String::from_utf8_lossy(&user).into())
 }
 
 /// Starts a header block in which each of `names` has the user as its value.
-fn naming(user: &str, names: impl IntoIterator<Item = &'static str>) -> Vec<u8> {
+fn user_header_block(user: &str, names: impl IntoIterator<Item = &'static str>) -> Vec<u8> {
     let mut block = b"NATS/1.0\r\n".to_vec();
     for name in names {
         block.extend_from_slice(name.as_bytes());
@@ -87,26 +87,26 @@ fn naming(user: &str, names: impl IntoIterator<Item = &'static str>) -> Vec<u8> 
 }
 
 /// The headers of a request that a former leader forwards.
-pub(super) fn headers_of(jetstream: &JetStream, asker: &[u8]) -> Vec<u8> {
-    match Asker::unpack(asker) {
-        Ok(Asker { user, .. }) if !user.is_empty() && level(jetstream) >= 5 => {
-            [&naming(user, [USER_HEADER])[..], b"\r\n"].concat()
+pub(super) fn forwarding_headers(jetstream: &JetStream, requester: &[u8]) -> Vec<u8> {
+    match Requester::unpack(requester) {
+        Ok(Requester { user, .. }) if !user.is_empty() && format_version(jetstream) >= 5 => {
+            [&user_header_block(user, [USER_HEADER])[..], b"\r\n"].concat()
         }
         _ => Vec::new(),
     }
 }
 
 /// A copy of a run, with the user's name as the first header of each message.
-pub(super) struct Attributed<'a> {
+pub(super) struct AttributedRun<'a> {
     original: Run<'a>,
     buffer: Vec<u8>,
     entries: Vec<Entry>,
 }
 
-impl<'a> Attributed<'a> {
+impl<'a> AttributedRun<'a> {
     /// Returns `None` unless a local user pulls, schedules, configures a consumer or stream, or reads under deny rules. Must be
     /// called on the publisher's worker.
-    pub(super) fn new(source: Source, run: &Run<'a>, level: impl FnOnce() -> u32) -> Option<Self> {
+    pub(super) fn new(source: Source, run: &Run<'a>, format_version: impl FnOnce() -> u32) -> Option<Self> {
         let parts = |entry: &Entry| run.body(entry).split_at(entry.header_len as usize);
         let is_pull = |entry| guard::pull_target(run.subject, parts(entry).1).is_some();
         let is_schedule = |entry: &Entry| headers::value(parts(entry).0, timed::SCHEDULE).is_some();
@@ -115,28 +115,28 @@ impl<'a> Attributed<'a> {
             true => run.entries.iter().any(is_pull) || guard::records_owner(run.subject),
             false => run.entries.iter().any(is_schedule),
         };
-        let is_read = is_request && guard::op_of(run.subject).is_some_and(guard::needs_reader);
+        let is_read = is_request && guard::parse_op(run.subject).is_some_and(guard::needs_reader);
         if source.node != 0 || !(is_read || needs_user()) {
             return None;
         }
         let conn = front_common::local_conn(source.conn)?;
         let has_deny_rules = conn
             .restricted_principal()
-            .is_some_and(|principal| principal.denies_any(b">", Reach::All));
+            .is_some_and(|principal| principal.denies_any(b">", WildcardScope::All));
         let names = if is_read {
             // Older nodes ignore the header in these requests, so it needs no format version.
-            [has_deny_rules.then_some(HEADER), None]
+            [has_deny_rules.then_some(RESTRICTED_USER_HEADER), None]
         } else {
-            let level = level();
+            let format_version = format_version();
             [
-                (level >= 4 && has_deny_rules && is_request).then_some(HEADER),
-                (level >= 5).then_some(USER_HEADER),
+                (format_version >= 4 && has_deny_rules && is_request).then_some(RESTRICTED_USER_HEADER),
+                (format_version >= 5).then_some(USER_HEADER),
             ]
         };
         if names == [None, None] {
             return None;
         }
-        let prefix = naming(&conn.user()?, names.into_iter().flatten());
+        let prefix = user_header_block(&conn.user()?, names.into_iter().flatten());
         let (mut buffer, mut entries) = (Vec::new(), Vec::new());
         for entry in run.entries {
             let ((block, payload), start) = (parts(entry), buffer.len());
@@ -176,7 +176,12 @@ impl<'a> Attributed<'a> {
 }
 
 /// If the message is a pull that the user named in its headers may not make, sends status 403 and returns true.
-pub(super) fn refuse(jetstream: &JetStream, account: &Arc<Account>, run: &Run<'_>, entry: &Entry) -> bool {
+pub(super) fn refuse_if_denied(
+    jetstream: &JetStream,
+    account: &Arc<Account>,
+    run: &Run<'_>,
+    entry: &Entry,
+) -> bool {
     let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
     if block.is_empty() {
         return false;
@@ -201,9 +206,9 @@ pub(super) fn authorize(
     to: &Target,
     consumer: &ConsumerRef,
     config: &ConsumerConfig,
-    asker: &[u8],
+    requester: &[u8],
 ) -> Option<Reader> {
-    let user = Asker::unpack(asker).map_or("", |asker| asker.user);
+    let user = Requester::unpack(requester).map_or("", |requester| requester.user);
     if user.is_empty() || subject::is_internal(&to.subject) {
         return Some(Reader::default());
     }

@@ -2,13 +2,13 @@
 
 use mainstem_routing::sources::{Problem, Status};
 use mainstem_streams::config::{Retention, StreamConfig, StreamSource};
-use mainstem_streams::{CAPTURES_KEY, Error, Place, StreamRef, Streams};
+use mainstem_streams::{CAPTURES_KEY, Error, LeaderLocation, StreamRef, Streams};
 use serde::Serialize;
 
 use super::JetStream;
 use super::error::ApiError;
 use super::guard::is_managed;
-use super::json::info::{Shown, StreamInfo};
+use super::json::info::{InfoDetail, StreamInfo};
 use super::json::stream::{External, Transform};
 use super::subject::Op;
 
@@ -78,13 +78,13 @@ impl SourceInfo {
     }
 }
 
-fn describe(info: mainstem_streams::StreamInfo, statuses: Vec<Status>, shown: Shown) -> StreamInfo {
+fn describe(info: mainstem_streams::StreamInfo, statuses: Vec<Status>, detail: InfoDetail) -> StreamInfo {
     let is_mirror = info.config.mirror.is_some();
     let origins = info.config.origins().zip(statuses);
     let mut sources: Vec<_> = origins
         .map(|(source, status)| SourceInfo::new(source.clone(), status, is_mirror))
         .collect();
-    let mut info = StreamInfo::new(info, shown, super::now_ns());
+    let mut info = StreamInfo::new(info, detail, super::now_ns());
     info.origins = Origins {
         mirror: sources.pop_if(|_| is_mirror),
         sources,
@@ -116,7 +116,7 @@ impl JetStream {
 
     async fn describe_with_origins(&self, account: &str, info: mainstem_streams::StreamInfo) -> StreamInfo {
         let statuses = self.sources.statuses(account, &[&info.config]).await.pop();
-        describe(info, statuses.unwrap_or_default(), Shown::Versions)
+        describe(info, statuses.unwrap_or_default(), InfoDetail::WithVersions)
     }
 
     /// The stream and its mirrors. As in nats-server, empty on a standalone node or if there is no mirror.
@@ -145,7 +145,7 @@ impl JetStream {
         infos
             .into_iter()
             .zip(statuses)
-            .map(|(info, statuses)| describe(info, statuses, Shown::Listed))
+            .map(|(info, statuses)| describe(info, statuses, InfoDetail::ListEntry))
             .collect()
     }
 
@@ -175,9 +175,9 @@ impl JetStream {
 }
 
 fn has_quorum(streams: &Streams, stream: &StreamRef) -> bool {
-    match streams.place_of(stream) {
-        Place::Here => true,
-        Place::There(_) if streams.has_replica(stream.account(), stream.name()) => true,
+    match streams.leader_location(stream) {
+        LeaderLocation::Local => true,
+        LeaderLocation::Remote(_) if streams.has_replica(stream.account(), stream.name()) => true,
         _ => {
             let (all, reachable) = streams.replicas_of(stream);
             2 * reachable.len() > all.len()

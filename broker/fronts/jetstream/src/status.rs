@@ -15,7 +15,7 @@ const PENDING_BYTES: &str = "Nats-Pending-Bytes";
 
 /// Encodes a status as a header block. `flow_control` builds the reply subject of a flow control request from its ID.
 pub(crate) fn block(status: &Status, flow_control: impl Fn(u64) -> String) -> Vec<u8> {
-    let rest = |code, text, messages: u64, bytes: u64| {
+    let with_pending = |code, text, messages: u64, bytes: u64| {
         Builder::status(code, text)
             .number(PENDING_MESSAGES, messages)
             .number(PENDING_BYTES, bytes)
@@ -27,23 +27,25 @@ pub(crate) fn block(status: &Status, flow_control: impl Fn(u64) -> String) -> Ve
             last_stream_seq,
             stalled,
         } => {
-            let beat = plain(100, "Idle Heartbeat")
+            let heartbeat = plain(100, "Idle Heartbeat")
                 .number("Nats-Last-Consumer", *last_consumer_seq)
                 .number("Nats-Last-Stream", *last_stream_seq);
             match stalled {
-                Some(id) => beat.line("Nats-Consumer-Stalled", flow_control(*id)),
-                None => beat,
+                Some(id) => heartbeat.line("Nats-Consumer-Stalled", flow_control(*id)),
+                None => heartbeat,
             }
         }
         Status::FlowControl { .. } => plain(100, "FlowControl Request"),
         Status::BadRequest(reason) => plain(400, &format!("Bad Request - {reason}")),
         Status::Denied => return denied(),
         Status::PinMismatch => plain(423, "Nats-Pin-Id mismatch"),
-        Status::PinLost { messages, bytes } => rest(423, "Nats-Wrong-Pin-Id", *messages, *bytes),
+        Status::PinLost { messages, bytes } => with_pending(423, "Nats-Wrong-Pin-Id", *messages, *bytes),
         Status::NoMessages => plain(404, "No Messages"),
         Status::RequestsPending => plain(408, "Requests Pending"),
-        Status::RequestTimeout { messages, bytes } => rest(408, "Request Timeout", *messages, *bytes),
-        Status::InterestExpired { messages, bytes } => rest(408, "Interest Expired", *messages, *bytes),
+        Status::RequestTimeout { messages, bytes } => with_pending(408, "Request Timeout", *messages, *bytes),
+        Status::InterestExpired { messages, bytes } => {
+            with_pending(408, "Interest Expired", *messages, *bytes)
+        }
         Status::MaxWaiting => plain(409, "Exceeded MaxWaiting"),
         Status::ConsumerDeleted => plain(409, "Consumer Deleted"),
         Status::PushBased => plain(409, "Consumer is push based"),
@@ -54,11 +56,13 @@ pub(crate) fn block(status: &Status, flow_control: impl Fn(u64) -> String) -> Ve
         }
         Status::MaxBytes { limit } => plain(409, &format!("Exceeded MaxRequestMaxBytes of {limit}")),
         Status::MessageTooLarge { messages, bytes } => {
-            rest(409, "Message Size Exceeds MaxBytes", *messages, *bytes)
+            with_pending(409, "Message Size Exceeds MaxBytes", *messages, *bytes)
         }
-        Status::BatchCompleted { messages, bytes } => rest(409, "Batch Completed", *messages, *bytes),
-        Status::ServerShutdown { messages, bytes } => rest(409, "Server Shutdown", *messages, *bytes),
-        Status::LeadershipChange { messages, bytes } => rest(409, "Leadership Change", *messages, *bytes),
+        Status::BatchCompleted { messages, bytes } => with_pending(409, "Batch Completed", *messages, *bytes),
+        Status::ServerShutdown { messages, bytes } => with_pending(409, "Server Shutdown", *messages, *bytes),
+        Status::LeadershipChange { messages, bytes } => {
+            with_pending(409, "Leadership Change", *messages, *bytes)
+        }
         // Reached only if the requester is unknown. Otherwise the caller notifies its connection directly.
         Status::NoConsumer { .. } => return no_responders(b""),
     };
@@ -71,7 +75,7 @@ pub(super) fn denied() -> Vec<u8> {
 }
 
 /// Sends "no responders" to each reply subject in the run.
-pub(crate) fn answer_nobody(node: &Node, account: &Arc<Account>, run: &Run<'_>) {
+pub(crate) fn reply_no_responders(node: &Node, account: &Arc<Account>, run: &Run<'_>) {
     let block = no_responders(run.subject);
     let mut injection = Injection::new(account);
     for entry in run.entries {
@@ -103,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_as_nats_server_writes_them() {
+    fn status_blocks_match_nats_server() {
         let timeout = Status::RequestTimeout {
             messages: 10,
             bytes: 0,

@@ -203,11 +203,11 @@ impl<'a> Op<'a> {
         // The fifth part keeps the remaining tokens: a filter, or a message's subject.
         let mut parts = subject.splitn(5, '.');
         let mut next = || parts.next();
-        let whole = match (next()?, next(), next(), next(), next()) {
+        let op = match (next()?, next(), next(), next(), next()) {
             ("INFO", None, ..) => Self::AccountInfo,
             ("STREAM", Some("NAMES"), None, ..) => Self::StreamNames,
             ("STREAM", Some("LIST"), None, ..) => Self::StreamList,
-            ("STREAM", Some(verb), Some(stream), None, _) => Self::of_stream(verb, stream)?,
+            ("STREAM", Some(verb), Some(stream), None, _) => Self::parse_stream_verb(verb, stream)?,
             ("STREAM", Some("MSG"), Some("GET"), Some(stream), None) => Self::MessageGet { stream },
             ("STREAM", Some("MSG"), Some("DELETE"), Some(stream), None) => Self::MessageDelete { stream },
             ("STREAM", Some("LEADER"), Some("STEPDOWN"), Some(stream), None) => {
@@ -227,9 +227,9 @@ impl<'a> Op<'a> {
             }),
             ("CONSUMER", Some("NAMES"), Some(stream), None, _) => Self::ConsumerNames { stream },
             ("CONSUMER", Some("LIST"), Some(stream), None, _) => Self::ConsumerList { stream },
-            ("CONSUMER", Some(verb), Some(a), Some(b), None) => Self::of_consumer(verb, a, b)?,
+            ("CONSUMER", Some(verb), Some(a), Some(b), None) => Self::parse_consumer_verb(verb, a, b)?,
             ("CONSUMER", Some(verb), Some(noun), Some(stream), Some(consumer)) => {
-                Self::with_noun(verb, noun, stream, consumer)?
+                Self::parse_consumer_verb_pair(verb, noun, stream, consumer)?
             }
             ("DIRECT", Some("GET"), Some(stream), None, _) => Self::DirectGet { stream },
             ("DIRECT", Some("GET"), Some(stream), Some(_), _) => Self::DirectGetLast {
@@ -238,12 +238,12 @@ impl<'a> Op<'a> {
             },
             _ => return None,
         };
-        Some(whole)
+        Some(op)
     }
 
     /// Whether messages and statuses go straight to the client's inbox, instead of a JSON response that the client's node
     /// relays.
-    pub(crate) fn is_answered_by_subject(&self) -> bool {
+    pub(crate) fn replies_directly(&self) -> bool {
         matches!(
             self,
             Self::Next { .. } | Self::DirectGet { .. } | Self::DirectGetLast { .. }
@@ -283,7 +283,7 @@ impl<'a> Op<'a> {
         }
     }
 
-    fn of_stream(verb: &str, stream: &'a str) -> Option<Self> {
+    fn parse_stream_verb(verb: &str, stream: &'a str) -> Option<Self> {
         Some(match verb {
             "CREATE" => Self::StreamCreate { stream },
             "UPDATE" => Self::StreamUpdate { stream },
@@ -299,7 +299,7 @@ impl<'a> Op<'a> {
         })
     }
 
-    fn of_consumer(verb: &str, stream: &'a str, consumer: &'a str) -> Option<Self> {
+    fn parse_consumer_verb(verb: &str, stream: &'a str, consumer: &'a str) -> Option<Self> {
         let control = |verb| Self::ConsumerControl {
             verb,
             stream,
@@ -315,7 +315,7 @@ impl<'a> Op<'a> {
         })
     }
 
-    fn with_noun(verb: &str, noun: &str, stream: &'a str, consumer: &'a str) -> Option<Self> {
+    fn parse_consumer_verb_pair(verb: &str, noun: &str, stream: &'a str, consumer: &'a str) -> Option<Self> {
         if tokens(consumer.as_bytes()).count() != 1 {
             return None;
         }
@@ -336,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form() {
+    fn all_served_subjects_parse() {
         let named = |name, filter| {
             Op::ConsumerCreate(ConsumerSubject::Named {
                 stream: "S",
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_served() {
+    fn unknown_subjects_do_not_parse() {
         for subject in [
             "",
             "X",

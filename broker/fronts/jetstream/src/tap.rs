@@ -7,39 +7,39 @@ use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Reader;
 use mainstem_core::subject::is_subset;
-use mainstem_core::{Forwarded, Run, Source, Tap, TapId};
-use mainstem_streams::{Ack, Place, PullRequest, Streams};
+use mainstem_core::{ForwardReceiver, Run, Source, Tap, TapId};
+use mainstem_streams::{Ack, LeaderLocation, PullRequest, Streams};
 
 use super::ack::{self, AckSubject};
-use super::api::{Counts, Request};
-use super::asker::Asker;
+use super::api::{ApiCounters, Request};
 use super::error::ApiError;
 use super::headers::{self, Builder};
 use super::json::{self, info::Success};
-use super::puller::{self, Attributed};
+use super::puller::{self, AttributedRun};
+use super::requester::Requester;
 use super::subject::{Op, PREFIX, SERVED, SYSTEM_SERVED, is_admin_route};
-use super::{API_LEVEL, JetStream, Tapped, guard, pull, status};
+use super::{API_LEVEL, AccountTaps, JetStream, guard, pull, status};
 
 pub(super) const FLOW_CONTROL: &str = "$JS.FC.>";
 
 /// Link channel for messages forwarded to a stream's leader, which dispatches them by subject.
-pub(crate) const CHANNEL: u8 = 1;
+pub(crate) const LEADER_CHANNEL: u8 = 1;
 
 /// Link channel for messages from a client-only node. The receiver passes them to the taps that match their subject.
-pub(crate) const GUEST_CHANNEL: u8 = 2;
+pub(crate) const CLIENT_ONLY_CHANNEL: u8 = 2;
 
 /// The channel of `nats trace` requests, which the NATS frontend handles.
 pub const TRACE_CHANNEL: u8 = 3;
 
 /// Installs an account's API taps.
-pub(crate) fn add(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Tapped {
-    let counts = Arc::<Counts>::default();
+pub(crate) fn add(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> AccountTaps {
+    let counts = Arc::<ApiCounters>::default();
     let enabled = Arc::<AtomicBool>::default();
     let domain = jetstream.config.domain.as_ref();
-    let of_domain = domain.map(|domain| format!("$JS.{domain}.API."));
+    let domain_prefix = domain.map(|domain| format!("$JS.{domain}.API."));
     let mut taps: Vec<Arc<dyn Tap>> = Vec::new();
     let mut ids = Vec::new();
-    for prefix in [Some(PREFIX.to_owned()), of_domain].into_iter().flatten() {
+    for prefix in [Some(PREFIX.to_owned()), domain_prefix].into_iter().flatten() {
         let tap = Arc::new(ApiTap {
             jetstream: Arc::clone(jetstream),
             account: Arc::clone(account),
@@ -55,7 +55,7 @@ pub(crate) fn add(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Tapped 
         jetstream: Arc::clone(jetstream),
         account: Arc::clone(account),
     });
-    Tapped {
+    AccountTaps {
         account: account.name.clone(),
         enabled,
         counts,
@@ -79,22 +79,22 @@ pub(crate) fn add_system(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> 
 }
 
 /// Receives messages that other nodes forward, because this node leads the stream or because they store no streams.
-pub(crate) struct HandedOver(pub(crate) Weak<JetStream>);
+pub(crate) struct ForwardedPublishes(pub(crate) Weak<JetStream>);
 
-impl Forwarded for HandedOver {
+impl ForwardReceiver for ForwardedPublishes {
     fn take(&self, source: Source, channel: u8, run: &Run<'_>) {
         let Some(jetstream) = self.0.upgrade() else {
             return;
         };
         match channel {
-            GUEST_CHANNEL => jetstream.take_of_guest(source, run),
+            CLIENT_ONLY_CHANNEL => jetstream.take_from_client_only(source, run),
             TRACE_CHANNEL => {
                 if let Some(peers) = jetstream.front.peers() {
                     peers.trace(source, run);
                 }
             }
             _ => {
-                if let Some(tap) = jetstream.tap_of(source, run.subject) {
+                if let Some(tap) = jetstream.tap_for_forwarded(source, run.subject) {
                     tap.take(source, run);
                 }
             }
@@ -103,34 +103,41 @@ impl Forwarded for HandedOver {
 }
 
 impl JetStream {
-    fn take_of_guest(&self, source: Source, run: &Run<'_>) {
+    fn take_from_client_only(&self, source: Source, run: &Run<'_>) {
         let Some(account) = self.front.node.accounts.get(source.account) else {
             return;
         };
-        if !account.give_to_taps(source, run) {
-            status::answer_nobody(&self.front.node, &account, run);
+        if !account.deliver_to_taps(source, run) {
+            status::reply_no_responders(&self.front.node, &account, run);
         }
     }
 }
 
 /// Forwards a run if another node leads the stream's group, and returns whether it did. A run that was already forwarded is not
 /// forwarded again here, since two nodes may each take the other for the leader.
-fn pass_on(jetstream: &JetStream, source: Source, place: Option<Place>, run: &Run<'_>) -> bool {
-    match place {
-        Some(Place::There(node)) if source.node == 0 => {
-            jetstream.front.node.forward(node, CHANNEL, source, run).is_ok()
-        }
+fn forward_to_leader(
+    jetstream: &JetStream,
+    source: Source,
+    location: Option<LeaderLocation>,
+    run: &Run<'_>,
+) -> bool {
+    match location {
+        Some(LeaderLocation::Remote(node)) if source.node == 0 => jetstream
+            .front
+            .node
+            .forward(node, LEADER_CHANNEL, source, run)
+            .is_ok(),
         _ => false,
     }
 }
 
 /// Enables JetStream for an account.
-pub(crate) fn enable(account: &Account, tapped: &mut Tapped) {
+pub(crate) fn enable(account: &Account, account_taps: &mut AccountTaps) {
     for filter in [ack::FILTER, FLOW_CONTROL] {
-        let tap = Arc::clone(&tapped.acks) as Arc<dyn Tap>;
-        tapped.ids.extend(account.add_tap(filter.as_bytes(), tap));
+        let tap = Arc::clone(&account_taps.acks) as Arc<dyn Tap>;
+        account_taps.ids.extend(account.add_tap(filter.as_bytes(), tap));
     }
-    tapped.enabled.store(true, Ordering::Relaxed);
+    account_taps.enabled.store(true, Ordering::Relaxed);
 }
 
 /// The tap for API requests.
@@ -140,7 +147,7 @@ struct ApiTap {
     prefix_len: usize,
     is_system: bool,
     enabled: Arc<AtomicBool>,
-    counts: Arc<Counts>,
+    counts: Arc<ApiCounters>,
 }
 
 impl Tap for ApiTap {
@@ -165,28 +172,28 @@ impl Tap for ApiTap {
             .as_deref()
             .and_then(|subject| Some((subject, Op::parse(subject)?)))
             .unwrap_or((subject, op));
-        let place = match op.is_answered_by_subject() {
-            true => self.place(&op),
+        let location = match op.replies_directly() {
+            true => self.locate(&op),
             false => None,
         };
-        let attributed = place
-            .filter(|place| *place != Place::Here)
-            .and_then(|_| Attributed::new(source, run, || puller::level(&self.jetstream)));
-        let run = &attributed.as_ref().map_or(*run, Attributed::run);
-        if pass_on(&self.jetstream, source, place, run) {
+        let attributed = location
+            .filter(|location| *location != LeaderLocation::Local)
+            .and_then(|_| AttributedRun::new(source, run, || puller::format_version(&self.jetstream)));
+        let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
+        if forward_to_leader(&self.jetstream, source, location, run) {
             return;
         }
         // There is no reachable leader, which is usually temporary.
-        let is_unled = place.is_some_and(|place| place != Place::Here);
-        if is_unled
+        let lacks_leader = location.is_some_and(|location| location != LeaderLocation::Local);
+        if lacks_leader
             && self
                 .jetstream
-                .hold(&self.account, op.stream().unwrap_or_default(), run)
+                .hold_until_leader(&self.account, op.stream().unwrap_or_default(), run)
         {
             return;
         }
         for entry in run.entries {
-            if puller::refuse(&self.jetstream, &self.account, run, entry) {
+            if puller::refuse_if_denied(&self.jetstream, &self.account, run, entry) {
                 continue;
             }
             let (block, body) = run.bytes(entry.body).split_at(entry.header_len as usize);
@@ -198,25 +205,25 @@ impl Tap for ApiTap {
                 | Op::StreamUpdate { .. } => puller::user(source, block),
                 _ => Box::default(),
             };
-            let asked = Asked {
-                asker: Asker {
+            let incoming = IncomingRequest {
+                requester: Requester {
                     source,
                     subject: run.subject,
                     user: &user,
                 },
                 reply: run.reply(entry),
-                too_new: wants_newer(block),
+                requires_newer_api: requires_newer_api_level(block),
                 is_redirected: redirected.is_some(),
                 body,
             };
             match op {
-                _ if is_unled => self.nobody(&asked),
-                Op::Next { stream, consumer } => self.pull(stream, consumer, &asked),
+                _ if lacks_leader => self.send_no_responders(&incoming),
+                Op::Next { stream, consumer } => self.pull(stream, consumer, &incoming),
                 op if guard::needs_reader(op) => {
                     let reader = puller::reader(&self.jetstream, &self.account, source, block);
-                    self.queue(subject, &op, &asked, reader);
+                    self.queue(subject, &op, &incoming, reader);
                 }
-                op => self.queue(subject, &op, &asked, Reader::default()),
+                op => self.queue(subject, &op, &incoming, Reader::default()),
             }
         }
     }
@@ -227,25 +234,25 @@ impl Tap for ApiTap {
 }
 
 /// An API request borrowed from the publisher's buffer.
-struct Asked<'a> {
-    asker: Asker<'a>,
+struct IncomingRequest<'a> {
+    requester: Requester<'a>,
     reply: &'a [u8],
     /// Whether it requires a newer API level than this server supports.
-    too_new: bool,
+    requires_newer_api: bool,
     /// Whether this direct get was redirected from an origin to its mirror.
     is_redirected: bool,
     body: &'a [u8],
 }
 
-fn is_among(routes: &[&str], subject: &[u8]) -> bool {
+fn matches_any(routes: &[&str], subject: &[u8]) -> bool {
     routes.iter().any(|route| is_subset(subject, route.as_bytes()))
 }
 
 impl ApiTap {
     fn serves(&self, subject: &[u8], op: &Op<'_>) -> bool {
         match self.is_system {
-            true => is_among(SYSTEM_SERVED, subject),
-            false => op.is_answered_by_subject() || is_among(SERVED, subject),
+            true => matches_any(SYSTEM_SERVED, subject),
+            false => op.replies_directly() || matches_any(SERVED, subject),
         }
     }
 
@@ -255,8 +262,8 @@ impl ApiTap {
             return;
         }
         let error = match self.is_system {
-            true if is_among(SERVED, subject) => ApiError::not_enabled_for_account(),
-            false if is_among(SYSTEM_SERVED, subject) => {
+            true if matches_any(SERVED, subject) => ApiError::not_enabled_for_account(),
+            false if matches_any(SYSTEM_SERVED, subject) => {
                 ApiError::new(403, 10003, "this request requires a system account user")
             }
             _ if subject.starts_with(b"ACCOUNT.") => {
@@ -264,7 +271,7 @@ impl ApiTap {
             }
             _ => ApiError::bad_request(),
         };
-        let json = json::answer::<Success>("system", &Err(error));
+        let json = json::encode_response::<Success>("system", &Err(error));
         for entry in run.entries.iter().filter(|entry| !entry.reply.is_empty()) {
             self.jetstream.send(&self.account, run.reply(entry), b"", &json);
         }
@@ -272,44 +279,44 @@ impl ApiTap {
 
     /// Finds the node that serves a pull or direct get. Pulls need the leader, while any replica can serve a direct get after
     /// catching up.
-    fn place(&self, op: &Op<'_>) -> Option<Place> {
+    fn locate(&self, op: &Op<'_>) -> Option<LeaderLocation> {
         let (streams, stream) = (self.streams()?, op.stream()?);
         let is_pull = matches!(op, Op::Next { .. });
         if !is_pull && streams.has_replica(&self.account.name, stream) {
-            return Some(Place::Here);
+            return Some(LeaderLocation::Local);
         }
-        streams.place(&self.account.name, stream)
+        streams.leader_location_by_name(&self.account.name, stream)
     }
 
-    fn pull(&self, stream: &str, consumer: &str, asked: &Asked<'_>) {
-        if asked.reply.is_empty() {
+    fn pull(&self, stream: &str, consumer: &str, incoming: &IncomingRequest<'_>) {
+        if incoming.reply.is_empty() {
             return;
         }
-        if asked.too_new {
-            return self.status(asked.reply, 412, "Required Api Level");
+        if incoming.requires_newer_api {
+            return self.send_status(incoming.reply, 412, "Required Api Level");
         }
-        let (reply, asker) = asked.asker.pack(asked.reply);
-        match pull::parse(asked.body, reply) {
+        let (reply, requester) = incoming.requester.pack(incoming.reply);
+        match pull::parse(incoming.body, reply) {
             Err(_)
                 if super::peek::try_start(
                     &self.jetstream,
                     &self.account,
                     (stream, consumer),
-                    asked.reply,
-                    asked.body,
+                    incoming.reply,
+                    incoming.body,
                 ) => {}
-            Err(why) => self.status(asked.reply, 400, &format!("Bad Request - {why}")),
+            Err(reason) => self.send_status(incoming.reply, 400, &format!("Bad Request - {reason}")),
             Ok(request) => {
-                let request = PullRequest { asker, ..request };
-                if !self.pulled(stream, consumer, request) {
-                    self.nobody(asked);
+                let request = PullRequest { requester, ..request };
+                if !self.submit_pull(stream, consumer, request) {
+                    self.send_no_responders(incoming);
                 }
             }
         }
     }
 
     /// Submits a pull request. Returns whether the stream service accepted it.
-    fn pulled(&self, stream: &str, consumer: &str, request: PullRequest) -> bool {
+    fn submit_pull(&self, stream: &str, consumer: &str, request: PullRequest) -> bool {
         let streams = self.streams();
         streams.is_some_and(|streams| {
             streams
@@ -318,46 +325,46 @@ impl ApiTap {
         })
     }
 
-    fn queue(&self, subject: &str, op: &Op<'_>, asked: &Asked<'_>, reader: Reader) {
+    fn queue(&self, subject: &str, op: &Op<'_>, incoming: &IncomingRequest<'_>, reader: Reader) {
         let direct = match op {
             Op::DirectGet { stream } | Op::DirectGetLast { stream, .. } => Some(*stream),
             _ => None,
         };
         if let Some(stream) = direct
-            && !asked.is_redirected
-            && !self.gives_directly(stream)
+            && !incoming.is_redirected
+            && !self.allows_direct_get(stream)
         {
-            return self.nobody(asked);
+            return self.send_no_responders(incoming);
         }
         let request = Request {
             account: Arc::clone(&self.account),
-            source: asked.asker.source,
+            source: incoming.requester.source,
             user: direct
                 .is_none()
-                .then(|| puller::user(asked.asker.source, b""))
+                .then(|| puller::user(incoming.requester.source, b""))
                 .filter(|user| !user.is_empty()),
-            owner: Some(asked.asker.user)
+            owner: Some(incoming.requester.user)
                 .filter(|user| !user.is_empty())
                 .map(Box::from),
             reader,
             subject: subject.into(),
-            reply: Bytes::copy_from_slice(asked.reply),
-            body: Bytes::copy_from_slice(asked.body),
-            too_new: asked.too_new,
+            reply: Bytes::copy_from_slice(incoming.reply),
+            body: Bytes::copy_from_slice(incoming.body),
+            requires_newer_api: incoming.requires_newer_api,
             enabled: self.is_enabled(),
             counts: Arc::clone(&self.counts),
         };
         let api = &self.jetstream.api;
-        let queued = match direct {
+        let rejected = match direct {
             Some(_) => api.queue_direct(request),
             None => api.queue(request),
         };
-        if let Some(request) = queued {
+        if let Some(request) = rejected {
             super::api::refuse_busy(&self.jetstream, &request);
         }
     }
 
-    fn gives_directly(&self, stream: &str) -> bool {
+    fn allows_direct_get(&self, stream: &str) -> bool {
         let streams = self.streams();
         streams.is_some_and(|streams| streams.allows_direct(&self.account.name, stream))
     }
@@ -370,21 +377,21 @@ impl ApiTap {
         self.enabled.load(Ordering::Relaxed)
     }
 
-    fn status(&self, reply: &[u8], code: u16, text: &str) {
+    fn send_status(&self, reply: &[u8], code: u16, text: &str) {
         let block = Builder::status(code, text).finish();
         self.jetstream.send(&self.account, reply, &block, b"");
     }
 
-    fn nobody(&self, asked: &Asked<'_>) {
+    fn send_no_responders(&self, incoming: &IncomingRequest<'_>) {
         self.jetstream
-            .tell_nobody(&self.account, asked.asker, asked.reply);
+            .send_no_responders(&self.account, incoming.requester, incoming.reply);
     }
 }
 
 pub(super) const REQUIRED_API_LEVEL: &str = "Nats-Required-Api-Level";
 
 /// Whether the headers require an API level that is unsupported or cannot be parsed.
-pub(super) fn wants_newer(block: &[u8]) -> bool {
+pub(super) fn requires_newer_api_level(block: &[u8]) -> bool {
     let Some(wanted) = headers::value(block, REQUIRED_API_LEVEL) else {
         return false;
     };
@@ -406,17 +413,17 @@ impl Tap for AckTap {
             return;
         };
         let stream = stream_of(run.subject).unwrap_or_default();
-        let place = streams.place(&self.account.name, stream);
-        let attributed = place
-            .filter(|place| *place != Place::Here)
-            .and_then(|_| Attributed::new(source, run, || puller::level(&self.jetstream)));
-        let run = &attributed.as_ref().map_or(*run, Attributed::run);
-        if pass_on(&self.jetstream, source, place, run) {
+        let location = streams.leader_location_by_name(&self.account.name, stream);
+        let attributed = location
+            .filter(|location| *location != LeaderLocation::Local)
+            .and_then(|_| AttributedRun::new(source, run, || puller::format_version(&self.jetstream)));
+        let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
+        if forward_to_leader(&self.jetstream, source, location, run) {
             return;
         }
-        let is_away = place.is_some_and(|place| place != Place::Here)
+        let is_remote = location.is_some_and(|location| location != LeaderLocation::Local)
             && !streams.has_replica(&self.account.name, stream);
-        if is_away && self.jetstream.hold(&self.account, stream, run) {
+        if is_remote && self.jetstream.hold_until_leader(&self.account, stream, run) {
             return;
         }
         if !run.subject.starts_with(ack::PREFIX.as_bytes()) {
@@ -425,7 +432,7 @@ impl Tap for AckTap {
         // If there is no leader, or it has just changed, the stream service holds the acknowledgement for the next one.
         let subject = AckSubject::parse(run.subject);
         for entry in run.entries {
-            if puller::refuse(&self.jetstream, &self.account, run, entry) {
+            if puller::refuse_if_denied(&self.jetstream, &self.account, run, entry) {
                 continue;
             }
             let (block, payload) = run.bytes(entry.body).split_at(entry.header_len as usize);
@@ -434,15 +441,15 @@ impl Tap for AckTap {
                 true => puller::user(source, block),
                 false => Box::default(),
             };
-            let asker = Asker {
+            let requester = Requester {
                 source,
                 subject: run.subject,
                 user: &user,
             };
-            let known =
-                subject.is_some_and(|subject| self.acknowledge(&streams, &subject, asker, reply, payload));
+            let known = subject
+                .is_some_and(|subject| self.acknowledge(&streams, &subject, requester, reply, payload));
             if !known {
-                self.jetstream.tell_nobody(&self.account, asker, reply);
+                self.jetstream.send_no_responders(&self.account, requester, reply);
             }
         }
     }
@@ -473,21 +480,21 @@ impl AckTap {
         &self,
         streams: &Streams,
         subject: &AckSubject<'_>,
-        asker: Asker<'_>,
+        requester: Requester<'_>,
         reply: &[u8],
         payload: &[u8],
     ) -> bool {
-        let (reply, asker) = match reply {
+        let (reply, requester) = match reply {
             [] => Default::default(),
-            reply => asker.pack(reply),
+            reply => requester.pack(reply),
         };
         let ack = Ack {
-            kind: ack::kind(payload, &reply),
+            kind: ack::parse_kind(payload, &reply),
             stream_seq: subject.stream_seq,
             consumer_seq: subject.consumer_seq,
             delivered: subject.delivered,
             reply: (!reply.is_empty()).then_some(reply),
-            asker,
+            requester,
         };
         let account = &self.account.name;
         streams

@@ -8,13 +8,13 @@ use wire_kafka::Malformed;
 
 /// The reason for closing a connection. The Kafka protocol cannot report it, so it only appears in the log.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Ended {
+pub(crate) enum CloseReason {
     #[error("closed by the client")]
     Closed,
     #[error("connection error: {0}")]
-    Broken(#[from] io::Error),
+    Io(#[from] io::Error),
     #[error("write timed out (kafka.write_deadline)")]
-    Slow,
+    WriteTimeout,
     #[error("idle connection timed out (kafka.idle_timeout)")]
     Idle,
     #[error("authentication timed out (kafka.connect_timeout)")]
@@ -24,15 +24,15 @@ pub(crate) enum Ended {
     #[error("malformed request: {0}")]
     Malformed(#[from] Malformed),
     #[error("unsupported request: API key {key}, version {version}")]
-    Unknown { key: i16, version: i16 },
+    UnsupportedRequest { key: i16, version: i16 },
     #[error("unexpected {0} request before authentication")]
-    NoLogin(&'static str),
+    Unauthenticated(&'static str),
     #[error("authentication error")]
     Refused,
     #[error("user was deleted or its credentials changed")]
-    UserGone,
+    UserRevoked,
     #[error("connection limit reached (kafka.max_connections or the account's max_connections)")]
-    TooMany,
+    ConnectionLimit,
     #[error(transparent)]
     Exhausted(#[from] Exhausted),
     #[error("not enough request memory for a large request or response (limits.request_budget)")]
@@ -47,27 +47,27 @@ pub(crate) enum Ended {
     Stopping,
 }
 
-impl Ended {
+impl CloseReason {
     /// Whether to log this as an error. Authentication failures have already been logged.
-    pub(crate) fn is_trouble(&self) -> bool {
+    pub(crate) fn is_error(&self) -> bool {
         !matches!(
             self,
             Self::Closed
-                | Self::Broken(_)
+                | Self::Io(_)
                 | Self::Idle
                 | Self::Kicked
                 | Self::Stopping
-                | Self::UserGone
+                | Self::UserRevoked
                 | Self::Refused
         )
     }
 }
 
-impl From<AuthError> for Ended {
+impl From<AuthError> for CloseReason {
     fn from(error: AuthError) -> Self {
         match error {
-            AuthError::ConnectionLimit => Self::TooMany,
-            _ => Self::UserGone,
+            AuthError::ConnectionLimit => Self::ConnectionLimit,
+            _ => Self::UserRevoked,
         }
     }
 }

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
-use front_common::census::Registry;
-use front_common::ports::Listening;
+use front_common::connection_registry::Registry;
+use front_common::ports::ListenAddrs;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_record::{Batch, Native};
-use mainstem_streams::{Asked, Published, Streams};
+use mainstem_streams::{CallResponse, Published, Streams};
 use mainstem_topics::routes::TopicRoutes;
 use mainstem_topics::{Topics, calls, count, records};
 use parking_lot::Mutex;
@@ -32,11 +32,11 @@ pub struct Front {
     pub(crate) brokers: Brokers,
     /// The node's zone.
     pub(crate) rack: Option<String>,
-    store: ArcSwapOption<Topics>,
+    topics: ArcSwapOption<Topics>,
     /// The topic service's background tasks.
     tasks: Mutex<JoinSet<()>>,
     /// Bound addresses, indexed by [`Listener`].
-    listening: [ArcSwap<Listening>; 2],
+    listening: [ArcSwap<ListenAddrs>; 2],
     /// Also signals each reload of the configuration.
     pub(crate) stopping: watch::Sender<bool>,
 }
@@ -62,7 +62,7 @@ impl Front {
             connections: Arc::default(),
             brokers: Brokers::default(),
             rack,
-            store: ArcSwapOption::empty(),
+            topics: ArcSwapOption::empty(),
             tasks: Mutex::default(),
             listening: Default::default(),
             stopping: watch::Sender::default(),
@@ -72,28 +72,28 @@ impl Front {
     /// Starts the topic service on `streams`, or stops it on `None`. Must be called on the runtime that serves connections.
     pub fn set_streams(&self, streams: Option<(Arc<Streams>, Arc<TopicRoutes>)>) {
         let options = self.config.load().topic_options();
-        let store = streams
+        let topics = streams
             .map(|(streams, routes)| Topics::new(streams, routes, options, Arc::clone(&self.counts.topics)));
-        *self.tasks.lock() = store.as_ref().map(Topics::start).unwrap_or_default();
-        self.store.store(store);
+        *self.tasks.lock() = topics.as_ref().map(Topics::start).unwrap_or_default();
+        self.topics.store(topics);
     }
 
-    pub fn store(&self) -> Option<Arc<Topics>> {
-        self.store.load_full()
+    pub fn topics(&self) -> Option<Arc<Topics>> {
+        self.topics.load_full()
     }
 
-    pub(crate) fn listening(&self, listener: Listener) -> Listening {
-        Listening::clone(&self.listening[listener as usize].load())
+    pub(crate) fn listening(&self, listener: Listener) -> ListenAddrs {
+        ListenAddrs::clone(&self.listening[listener as usize].load())
     }
 
-    pub(crate) fn set_listening(&self, listener: Listener, listening: Listening) {
+    pub(crate) fn set_listening(&self, listener: Listener, listening: ListenAddrs) {
         self.listening[listener as usize].store(Arc::new(listening));
     }
 
     /// Implements [`Outlet::published`](mainstem_streams::Outlet::published).
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
-        if let Some(store) = &*self.store.load() {
-            store.published(outcomes);
+        if let Some(topics) = &*self.topics.load() {
+            topics.published(outcomes);
         }
     }
 
@@ -102,9 +102,12 @@ impl Front {
         &self,
         batch: &Batch<'_>,
         from: u32,
-        show: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
     ) {
-        count(&self.counts.topics.unreadable, records::unpack(batch, from, show));
+        count(
+            &self.counts.topics.unreadable,
+            records::unpack(batch, from, visit),
+        );
     }
 
     /// Implements [`Outlet::try_unpack`](mainstem_streams::Outlet::try_unpack).
@@ -112,16 +115,16 @@ impl Front {
         &self,
         batch: &Batch<'_>,
         from: u32,
-        show: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
     ) -> bool {
-        let skipped = records::try_unpack(batch, from, show);
+        let skipped = records::try_unpack(batch, from, visit);
         count(&self.counts.topics.unreadable, skipped.unwrap_or_default());
         skipped.is_some()
     }
 
     /// Handles a request from another node.
-    pub fn asked(self: &Arc<Self>, question: Bytes) -> Asked {
-        let (store, address) = (self.store(), self.address());
-        Box::pin(async move { calls::answer(store.as_deref(), &address, &question).await })
+    pub fn handle_peer_request(self: &Arc<Self>, request: Bytes) -> CallResponse {
+        let (topics, address) = (self.topics(), self.advertised());
+        Box::pin(async move { calls::handle_peer_request(topics.as_deref(), &address, &request).await })
     }
 }

@@ -49,7 +49,7 @@ impl Listener {
             _ => &config.advertise,
         };
         let (host, port) = match advertise {
-            Some(advertise) => split(advertise),
+            Some(advertise) => split_host_port(advertise),
             None if local.ip().is_unspecified() => (String::new(), None),
             None => (local.ip().to_string(), None),
         };
@@ -59,7 +59,7 @@ impl Listener {
 }
 
 /// Parses `HOST` or `HOST:PORT`.
-fn split(address: &str) -> (String, Option<u16>) {
+fn split_host_port(address: &str) -> (String, Option<u16>) {
     let (host, port) = match address.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().ok()),
         _ => (address, None),
@@ -69,7 +69,7 @@ fn split(address: &str) -> (String, Option<u16>) {
 
 impl Front {
     /// Returns the listener addresses and rack that this node reports to its peers.
-    pub fn address(&self) -> Advertised {
+    pub fn advertised(&self) -> Advertised {
         let mut own = Advertised {
             rack: self.rack.clone(),
             ..Advertised::default()

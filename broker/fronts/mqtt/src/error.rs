@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use front_common::{Close, Ended, Hearing};
+use front_common::{Close, CommonClose, InputDrain};
 use mainstem_core::budget::Exhausted;
 use mainstem_streams::Error;
 use wire_mqtt::{ProtocolError, ReasonCode};
@@ -10,7 +10,7 @@ use wire_mqtt::{ProtocolError, ReasonCode};
 /// Why a connection was closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CloseReason {
-    Ended(Ended),
+    Ended(CommonClose),
     /// The client sent DISCONNECT. Its will is published only if it requested that.
     Disconnected {
         with_will: bool,
@@ -18,77 +18,82 @@ pub enum CloseReason {
     /// The client did not read its output within the write deadline.
     WriteDeadline,
     /// The server closes the connection with a reason code. Once connected, only MQTT 5 clients receive the code.
-    Told {
+    WithCode {
         code: ReasonCode,
-        why: Cow<'static, str>,
+        text: Cow<'static, str>,
     },
 }
 
 /// Close text when another node already owns the session, so that the local state is obsolete.
-pub(crate) const ELSEWHERE: &str = "session taken over on another node";
+pub(crate) const TAKEN_OVER_REMOTELY: &str = "session taken over on another node";
 
 /// Close text when another node is waiting for this one to hand the session over.
 pub(crate) const HANDED_OVER: &str = "session taken over by a new connection";
 
 impl CloseReason {
-    pub(crate) fn told(code: ReasonCode, why: impl Into<Cow<'static, str>>) -> Self {
-        let why = why.into();
-        Self::Told { code, why }
+    pub(crate) fn with_text(code: ReasonCode, text: impl Into<Cow<'static, str>>) -> Self {
+        let text = text.into();
+        Self::WithCode { code, text }
     }
 
     /// A close reason whose text is the code's standard name.
     pub(crate) fn code(code: ReasonCode) -> Self {
-        Self::told(code, code.name())
+        Self::with_text(code, code.name())
     }
 
     /// The text for logs.
     pub fn name(&self) -> &str {
         match self {
-            Self::Ended(Ended::Closed) => "closed by the client",
-            Self::Ended(Ended::Read(why) | Ended::Write(why)) => why,
-            Self::Ended(Ended::Behind { .. }) => "pending bytes limit exceeded (limits.max_pending)",
+            Self::Ended(CommonClose::Closed) => "closed by the client",
+            Self::Ended(CommonClose::Read(text) | CommonClose::Write(text)) => text,
+            Self::Ended(CommonClose::SlowConsumer { .. }) => {
+                "pending bytes limit exceeded (limits.max_pending)"
+            }
             Self::Disconnected { .. } => "disconnected",
             Self::WriteDeadline => "write timed out (mqtt.write_deadline)",
-            Self::Told { why, .. } => why,
+            Self::WithCode { text, .. } => text,
         }
     }
 }
 
-impl From<Ended> for CloseReason {
-    fn from(ended: Ended) -> Self {
+impl From<CommonClose> for CloseReason {
+    fn from(ended: CommonClose) -> Self {
         Self::Ended(ended)
     }
 }
 
 impl From<Exhausted> for CloseReason {
     fn from(error: Exhausted) -> Self {
-        Self::told(ReasonCode::QUOTA_EXCEEDED, error.to_string())
+        Self::with_text(ReasonCode::QUOTA_EXCEEDED, error.to_string())
     }
 }
 
 impl From<ProtocolError> for CloseReason {
     fn from(error: ProtocolError) -> Self {
-        Self::told(error.code, error.what)
+        Self::with_text(error.code, error.what)
     }
 }
 
 impl Close for CloseReason {
-    fn is_heard(&self) -> bool {
-        matches!(self, Self::Told { .. })
+    fn expects_client_to_read(&self) -> bool {
+        matches!(self, Self::WithCode { .. })
     }
 
     fn is_slow_consumer(&self) -> bool {
-        matches!(self, Self::Ended(Ended::Behind { .. }) | Self::WriteDeadline)
+        matches!(
+            self,
+            Self::Ended(CommonClose::SlowConsumer { .. }) | Self::WriteDeadline
+        )
     }
 
-    fn hearing(&self) -> Hearing {
+    fn input_drain(&self) -> InputDrain {
         match self {
             // TLS and WebSocket can report the end together with packets that have to wait.
-            Self::Ended(Ended::Write(_) | Ended::Closed) => Hearing::Patiently,
-            Self::Told { why, .. } if why == HANDED_OVER => Hearing::Patiently,
+            Self::Ended(CommonClose::Write(_) | CommonClose::Closed) => InputDrain::AcrossPauses,
+            Self::WithCode { text, .. } if text == HANDED_OVER => InputDrain::AcrossPauses,
             // The next connection waits for this one's end.
-            told if *told == Self::code(ReasonCode::SESSION_TAKEN_OVER) => Hearing::AtOnce,
-            _ => Hearing::Nothing,
+            reason if *reason == Self::code(ReasonCode::SESSION_TAKEN_OVER) => InputDrain::UntilPaused,
+            _ => InputDrain::Discard,
         }
     }
 
@@ -96,7 +101,7 @@ impl Close for CloseReason {
         match self {
             Self::Ended(_) | Self::Disconnected { .. } => (1000, ""),
             Self::WriteDeadline => (1008, "slow consumer"),
-            Self::Told { code, .. } => match *code {
+            Self::WithCode { code, .. } => match *code {
                 ReasonCode::SERVER_SHUTTING_DOWN => (1001, code.name()),
                 ReasonCode::MALFORMED_PACKET | ReasonCode::PROTOCOL_ERROR => (1002, code.name()),
                 ReasonCode::PACKET_TOO_LARGE => (1009, code.name()),
@@ -120,7 +125,7 @@ pub(crate) fn code_of(error: &Error) -> ReasonCode {
 }
 
 /// Maps a code to one that is valid in CONNACK. Clients treat DISCONNECT-only codes there as malformed.
-pub(crate) fn in_connack(code: ReasonCode) -> ReasonCode {
+pub(crate) fn connack_code(code: ReasonCode) -> ReasonCode {
     match code {
         ReasonCode::SERVER_SHUTTING_DOWN => ReasonCode::SERVER_UNAVAILABLE,
         ReasonCode::SESSION_TAKEN_OVER => ReasonCode::SERVER_BUSY,

@@ -5,25 +5,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use front_common::Open;
+use front_common::ConnectionCount;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_mqtt_store::store::Store;
 
-use crate::admin::fit;
-use crate::admin::sys::Sys;
+use crate::admin::startup_check;
+use crate::admin::sys::SysTopics;
 use crate::admin::trace::Traces;
 use crate::config::MqttConfig;
 
 /// Shared state of the MQTT frontend.
 pub struct Front {
     pub node: Arc<Node>,
-    pub(crate) open: Open,
+    pub(crate) open: ConnectionCount,
     pub config: ArcSwap<MqttConfig>,
     pub access: Arc<Access>,
     pub(crate) counts: Counts,
     store: ArcSwapOption<Store>,
-    pub(crate) sys: Sys,
+    pub(crate) sys: SysTopics,
     pub(crate) traces: Arc<Traces>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Counts {
     pub(crate) expired: AtomicU64,
     pub(crate) wills: AtomicU64,
     /// Peak number of concurrent connections.
-    pub(crate) most_clients: AtomicU64,
+    pub(crate) peak_clients: AtomicU64,
 }
 
 pub(crate) fn count(counter: &AtomicU64) {
@@ -53,12 +53,12 @@ impl Front {
     pub fn new(node: Arc<Node>, config: MqttConfig, access: Arc<Access>) -> Self {
         Self {
             node,
-            open: Open::default(),
+            open: ConnectionCount::default(),
             config: ArcSwap::from_pointee(config),
             access,
             counts: Counts::default(),
             store: ArcSwapOption::empty(),
-            sys: Sys::default(),
+            sys: SysTopics::default(),
             traces: Arc::default(),
         }
     }
@@ -69,7 +69,7 @@ impl Front {
             store.configure(&self.config.load().store_limits());
             store
                 .runtime
-                .spawn(fit::check(Arc::downgrade(self), Arc::downgrade(store)));
+                .spawn(startup_check::check(Arc::downgrade(self), Arc::downgrade(store)));
         }
         self.store.store(store);
     }
@@ -97,7 +97,7 @@ impl front_common::Front for Front {
         &self.node
     }
 
-    fn open(&self) -> &Open {
+    fn connection_count(&self) -> &ConnectionCount {
         &self.open
     }
 

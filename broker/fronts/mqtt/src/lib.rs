@@ -24,7 +24,7 @@ use async_recursion::async_recursion as boxed;
 
 pub use admin::metrics::register;
 pub use connection::Local;
-pub use connection::in_process::{Keeper, Kept};
+pub use connection::in_process::{SessionLeader, SessionSummary};
 pub use connection::workers::WorkerConnections;
 pub use consume::deliveries::SharedDeliveries;
 pub use error::CloseReason;

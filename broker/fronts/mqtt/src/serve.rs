@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use front_common::accept::{close_all, gone, open_pairs};
+use front_common::accept::{close_all, open_pairs, wait_until_closed};
 use front_common::embedded::{self, Embedded};
-use front_common::ports::{Bound, OpenPorts, Ports};
-use front_common::serving::Served;
+use front_common::ports::{BoundPorts, OpenPorts, Ports};
+use front_common::serving::FrontLifecycle;
 use mainstem_net::Pipe;
 use wire_mqtt::ReasonCode;
 
@@ -39,26 +39,26 @@ impl Front {
     }
 }
 
-impl Served for Front {
+impl FrontLifecycle for Front {
     type Config = MqttConfig;
 
     fn ports(config: &MqttConfig) -> Option<Ports<'_>> {
         config.enabled.then_some(ports(config))
     }
 
-    fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts {
+    fn accept(self: &Arc<Self>, bound: BoundPorts) -> OpenPorts {
         bound.open::<Session>(self)
     }
 
     async fn reload(&self, config: MqttConfig) {
         self.configure(config);
-        self.node.ask_all(|_| reload_worker()).await;
+        self.node.query_workers(|_| reload_worker()).await;
     }
 
-    async fn end_clients(self: &Arc<Self>, timeout: Duration) {
+    async fn disconnect_clients(self: &Arc<Self>, timeout: Duration) {
         let reason = CloseReason::code(ReasonCode::SERVER_SHUTTING_DOWN);
         close_all::<Session>(self, &reason).await;
-        gone(&**self, timeout).await;
+        wait_until_closed(&**self, timeout).await;
     }
 }
 
@@ -69,7 +69,7 @@ fn reload_worker() {
             pair.connection.close(reason);
         }
     }
-    local.own.batch.borrow_mut().send();
+    local.state.batch.borrow_mut().send();
     local.worker.invalidate_routes();
     local.worker.finish_batch();
 }

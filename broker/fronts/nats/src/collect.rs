@@ -13,10 +13,10 @@ use crate::connection::{Connection, Local};
 use crate::error::CloseReason;
 use crate::front::{Front, NATS_VERSION};
 use crate::monitor::snapshot::{
-    AccountSnapshot, ClientKind, ConnSnapshot, End, InterestSnapshot, MonitoringAddress, PeerCertificate,
-    ResourceUsage, ServerSnapshot, SubSnapshot, TlsSnapshot, Traffic,
+    AccountSnapshot, ClientKind, CloseInfo, ConnSnapshot, InterestSnapshot, MonitoringAddress,
+    PeerCertificate, ResourceUsage, ServerSnapshot, SubSnapshot, TlsSnapshot, Traffic,
 };
-use crate::monitor::{ConnectionsWanted, MonitorSource};
+use crate::monitor::{ConnectionFilter, MonitorSource};
 
 /// The frontend's data source for the monitoring endpoints.
 pub struct Collector {
@@ -40,12 +40,12 @@ impl Collector {
 impl MonitorSource for Collector {
     fn server(&self) -> BoxFuture<'_, ServerSnapshot> {
         Box::pin(async {
-            let traffic = self.front.node.ask_all(worker_traffic).await;
+            let traffic = self.front.node.query_workers(worker_traffic).await;
             self.server_snapshot(sum(traffic))
         })
     }
 
-    fn connections(&self, wanted: ConnectionsWanted) -> BoxFuture<'_, Vec<ConnSnapshot>> {
+    fn connections(&self, wanted: ConnectionFilter) -> BoxFuture<'_, Vec<ConnSnapshot>> {
         Box::pin(async move {
             let mut all = Vec::new();
             if wanted.open {
@@ -53,7 +53,7 @@ impl MonitorSource for Collector {
                 let open = self
                     .front
                     .node
-                    .ask_all(move |_| open_connections(subscriptions))
+                    .query_workers(move |_| open_connections(subscriptions))
                     .await;
                 all.extend(open.into_iter().flatten());
             }
@@ -69,7 +69,7 @@ impl MonitorSource for Collector {
 
     fn subscriptions(&self, account: Option<String>) -> BoxFuture<'_, Vec<SubSnapshot>> {
         Box::pin(async move {
-            let all = self.front.node.ask_all(|_| open_connections(true)).await;
+            let all = self.front.node.query_workers(|_| open_connections(true)).await;
             let subscriptions = all.into_iter().flatten().flat_map(|conn| conn.subscriptions);
             subscriptions
                 .filter(|sub| account.as_ref().is_none_or(|account| sub.account == *account))
@@ -89,7 +89,7 @@ impl MonitorSource for Collector {
                 let traffic = self
                     .front
                     .node
-                    .ask_all(move |worker| convert(worker.account_traffic(id)))
+                    .query_workers(move |worker| convert(worker.account_traffic(id)))
                     .await;
                 snapshots.push(AccountSnapshot {
                     name: account.name.clone(),
@@ -198,7 +198,7 @@ fn open_connections(subscriptions: bool) -> Vec<ConnSnapshot> {
 
 /// The snapshot of a connection that is closing for `reason`.
 pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) -> ConnSnapshot {
-    let end = End {
+    let end = CloseInfo {
         at: SystemTime::now(),
         reason: reason.name(),
     };
@@ -210,7 +210,7 @@ pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseRea
 
 fn snapshot(connection: &Connection, conn: &Rc<Conn>, subscriptions: bool) -> ConnSnapshot {
     let session = connection.session.borrow();
-    let facts = &connection.facts;
+    let info = &connection.info;
     let account = session
         .identity
         .as_ref()
@@ -226,14 +226,14 @@ fn snapshot(connection: &Connection, conn: &Rc<Conn>, subscriptions: bool) -> Co
     };
     ConnSnapshot {
         cid: conn.id(),
-        kind: if facts.ws.is_some() {
+        kind: if info.ws.is_some() {
             ClientKind::Websocket
         } else {
             ClientKind::Nats
         },
-        ip: facts.peer.ip().to_string(),
-        port: facts.peer.port(),
-        start: facts.started_at,
+        ip: info.peer.ip().to_string(),
+        port: info.peer.port(),
+        start: info.started_at,
         last_activity: wall_clock(connection.last_activity.get()),
         end: None,
         rtt: session.rtt,
@@ -245,13 +245,13 @@ fn snapshot(connection: &Connection, conn: &Rc<Conn>, subscriptions: bool) -> Co
         name: session.options.name.clone(),
         lang: session.options.lang.clone(),
         version: session.options.version.clone(),
-        tls: facts.tls.as_ref().map(|tls| TlsSnapshot {
+        tls: info.tls.as_ref().map(|tls| TlsSnapshot {
             version: tls.version.to_owned(),
             cipher_suite: tls.cipher.clone(),
-            first: facts.tls_first,
+            handshake_first: info.tls_first,
             peer_certificates: tls.peer.iter().map(certificate).collect(),
         }),
-        authorized_user: session.shown_user(),
+        authorized_user: session.display_user(),
         account,
         mqtt_client: None,
     }

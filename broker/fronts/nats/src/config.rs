@@ -23,7 +23,7 @@ pub struct NatsConfig {
     /// Maximum concurrent connections. Default 65,536; 0 means unlimited.
     pub max_connections: usize,
     /// Rejects all connections, like `max_connections: 0` in a nats-server configuration. Default false.
-    pub admits_nobody: bool,
+    pub rejects_all_connections: bool,
     /// Maximum subscriptions per connection. Default 0: unlimited.
     pub max_subscriptions: usize,
     /// Maximum tokens in a subscription's subject. Default 0: unlimited.
@@ -61,11 +61,11 @@ pub struct TraceConfig {
 
 impl NatsConfig {
     /// The effective connection limit.
-    pub(crate) fn most_connections(&self) -> usize {
+    pub(crate) fn connection_limit(&self) -> usize {
         match self.max_connections {
-            _ if self.admits_nobody => 0,
+            _ if self.rejects_all_connections => 0,
             0 => usize::MAX,
-            most => most,
+            max => max,
         }
     }
 }
@@ -87,7 +87,7 @@ impl Default for NatsConfig {
             max_payload_bytes: 1 << 20,
             max_control_line_bytes: 4096,
             max_connections: 65_536,
-            admits_nobody: false,
+            rejects_all_connections: false,
             max_subscriptions: 0,
             max_subject_tokens: 0,
             max_connections_per_second: 0,

@@ -96,8 +96,8 @@ impl ConnectOptions {
     }
 }
 
-fn set<T: for<'a> Deserialize<'a>>(key: &str, value: Value, place: &mut T) -> Result<(), BadConnect> {
-    *place = serde_json::from_value(value).map_err(|error| BadConnect(format!("{key}: {error}")))?;
+fn set<T: for<'a> Deserialize<'a>>(key: &str, value: Value, field: &mut T) -> Result<(), BadConnect> {
+    *field = serde_json::from_value(value).map_err(|error| BadConnect(format!("{key}: {error}")))?;
     Ok(())
 }
 
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_what_it_changes() {
+    fn update_changes_only_the_given_options() {
         let mut options = ConnectOptions::default();
         assert_eq!(
             options.update(br#"{"verbose":false,"User":"u","echo":null,"x":[1]}"#),

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use front_common::{Ended, Open, Progress};
+use front_common::{CommonClose, ConnectionCount, Progress};
 use mainstem_core::{Conn, Encoder, Node};
 use wire_nats::encode;
 
@@ -18,7 +18,7 @@ use crate::error::CloseReason;
 use crate::front::Front;
 use crate::handshake::Greeting;
 use crate::session::Session;
-use crate::trace::Written;
+use crate::trace::FrameAssembler;
 use crate::{encoder, ops, session, trace};
 
 pub(crate) type Connection = front_common::Connection<Session>;
@@ -27,14 +27,14 @@ pub type Local = front_common::Local<Session>;
 
 /// Bytes written to traced connections and not yet logged, by connection ID.
 #[derive(Default)]
-pub struct Traced(pub(crate) RefCell<HashMap<u64, Written>>);
+pub struct TraceBuffers(pub(crate) RefCell<HashMap<u64, FrameAssembler>>);
 
 impl front_common::Front for Front {
     fn node(&self) -> &Arc<Node> {
         &self.node
     }
 
-    fn open(&self) -> &Open {
+    fn connection_count(&self) -> &ConnectionCount {
         &self.open
     }
 
@@ -47,19 +47,19 @@ impl front_common::Front for Front {
     }
 }
 
-impl From<Ended> for CloseReason {
-    fn from(ended: Ended) -> Self {
+impl From<CommonClose> for CloseReason {
+    fn from(ended: CommonClose) -> Self {
         match ended {
-            Ended::Closed => Self::ClientClosed,
-            Ended::Read(why) => Self::Read(why),
-            Ended::Write(why) => Self::Write(why),
-            Ended::Behind { pending_bytes } => Self::SlowConsumerPending { pending_bytes },
+            CommonClose::Closed => Self::ClientClosed,
+            CommonClose::Read(cause) => Self::Read(cause),
+            CommonClose::Write(cause) => Self::Write(cause),
+            CommonClose::SlowConsumer { pending_bytes } => Self::SlowConsumerPending { pending_bytes },
         }
     }
 }
 
 impl front_common::Close for CloseReason {
-    fn is_heard(&self) -> bool {
+    fn expects_client_to_read(&self) -> bool {
         Self::is_heard(self)
     }
 
@@ -76,7 +76,7 @@ impl front_common::Session for Session {
     type Front = Front;
     type Close = CloseReason;
     type Greeting = Greeting;
-    type Own = Traced;
+    type WorkerState = TraceBuffers;
 
     fn new(front: &Arc<Front>, greeting: Option<Greeting>) -> Self {
         Self::new(front, greeting.map(|greeting| greeting.nonce))
@@ -124,7 +124,7 @@ impl front_common::Session for Session {
         ops::ping::on_timer(connection, conn);
     }
 
-    fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+    fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         if let Some(text) = reason.client_text() {
             connection
                 .local
@@ -135,18 +135,18 @@ impl front_common::Session for Session {
 
     fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         session::closed(connection, conn, reason);
-        connection.local.own.0.borrow_mut().remove(&conn.id());
+        connection.local.state.0.borrow_mut().remove(&conn.id());
     }
 
     fn no_responders(connection: &Connection, conn: &Rc<Conn>, subject: &[u8], reply: &[u8]) {
         session::no_responders(connection, conn, subject, reply);
     }
 
-    fn wrote(connection: &Connection, slices: &[IoSlice<'_>], count: usize) {
+    fn trace_sent(connection: &Connection, slices: &[IoSlice<'_>], count: usize) {
         trace::outgoing(connection, slices, count);
     }
 
-    fn unsubscribed(connection: &Connection, id: &[u8]) {
+    fn trace_unsubscribed(connection: &Connection, id: &[u8]) {
         trace::unsubscribed(connection, id);
     }
 }

@@ -11,19 +11,19 @@ use wire_nats::encode;
 /// above `max_control_line`.
 static MAX_SUBJECT_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
 /// Number of deliveries skipped because the subject exceeded `MAX_SUBJECT_BYTES`.
-static TOO_LONG: AtomicU64 = AtomicU64::new(0);
+static OVERSIZED_SUBJECTS: AtomicU64 = AtomicU64::new(0);
 
 /// Space reserved in a control line for everything but the subject, including a typical reply subject.
-const LINE_BYTES: usize = 128;
+const LINE_OVERHEAD_BYTES: usize = 128;
 
 /// Derives the subject length limit from the longest control line that clients accept.
 pub(crate) fn set_max_line(bytes: usize) {
-    let most = bytes.saturating_sub(LINE_BYTES).max(LONG_SUBJECT_BYTES);
-    MAX_SUBJECT_BYTES.store(most, Ordering::Relaxed);
+    let limit = bytes.saturating_sub(LINE_OVERHEAD_BYTES).max(LONG_SUBJECT_BYTES);
+    MAX_SUBJECT_BYTES.store(limit, Ordering::Relaxed);
 }
 
-pub(crate) fn too_long() -> u64 {
-    TOO_LONG.load(Ordering::Relaxed)
+pub(crate) fn oversized_subjects() -> u64 {
+    OVERSIZED_SUBJECTS.load(Ordering::Relaxed)
 }
 
 /// Writes deliveries for clients with or without header support.
@@ -37,13 +37,21 @@ pub static WITHOUT_HEADERS: NatsEncoder = NatsEncoder { headers: false };
 
 impl NatsEncoder {
     /// Writes the control line and the decoded `headers` for a message whose header block has protocol-specific tags.
-    fn converted_head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &[u8], headers: &[u8]) {
+    fn write_converted_head(
+        &self,
+        out: &mut Vec<u8>,
+        run: &Run<'_>,
+        entry: &Entry,
+        id: &[u8],
+        headers: &[u8],
+    ) {
         let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
         let headers = if self.headers { headers } else { b"" };
-        let room = MAX_SUBJECT_BYTES
+        let max_reply_len = MAX_SUBJECT_BYTES
             .load(Ordering::Relaxed)
             .saturating_sub(run.subject.len());
-        let correlated = reply::correlate(block, run.reply(entry)).filter(|reply| reply.len() <= room);
+        let correlated =
+            reply::correlate(block, run.reply(entry)).filter(|reply| reply.len() <= max_reply_len);
         let reply = correlated.as_deref().unwrap_or(run.reply(entry));
         let header_len = (!headers.is_empty()).then_some(headers.len());
         encode::message_line(
@@ -61,18 +69,18 @@ impl NatsEncoder {
 impl Encoder for NatsEncoder {
     fn run(&self, out: &mut Vec<u8>, run: &Run<'_>, id: &[u8]) {
         // Consecutive messages of equal size without a reply subject or headers have the same control line, so it is copied.
-        let mut line_at = 0..0;
+        let mut line_range = 0..0;
         let mut line_size = usize::MAX;
         for entry in run.entries {
             let size = entry.body.len();
             out.reserve(size + 64);
             if entry.reply.is_empty() && entry.header_len == 0 {
                 if size == line_size {
-                    out.extend_from_within(line_at.clone());
+                    out.extend_from_within(line_range.clone());
                 } else {
                     let start = out.len();
                     encode::message_line(out, run.subject, id, b"", None, size);
-                    line_at = start..out.len();
+                    line_range = start..out.len();
                     line_size = size;
                 }
                 out.extend_from_slice(run.bytes(entry.body));
@@ -89,7 +97,7 @@ impl Encoder for NatsEncoder {
         if header_len > 0
             && let Cow::Owned(headers) = nats::decode(&run.body(entry)[..header_len])
         {
-            self.converted_head(out, run, entry, id, &headers);
+            self.write_converted_head(out, run, entry, id, &headers);
             return header_len;
         }
         let skipped = if self.headers { 0 } else { header_len };
@@ -109,10 +117,10 @@ impl Encoder for NatsEncoder {
         b"\r\n"
     }
 
-    fn takes_subject(&self, bytes: usize) -> bool {
+    fn supports_subject_len(&self, bytes: usize) -> bool {
         let takes = bytes <= MAX_SUBJECT_BYTES.load(Ordering::Relaxed);
         if !takes {
-            TOO_LONG.fetch_add(1, Ordering::Relaxed);
+            OVERSIZED_SUBJECTS.fetch_add(1, Ordering::Relaxed);
         }
         takes
     }
@@ -125,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_follow_each_message() {
+    fn each_message_gets_its_own_control_line() {
         let buffer = b"replyhhhbody";
         let entry = |reply: (usize, usize), body: (usize, usize), header_len| Entry {
             reply: Span::new(reply.0, reply.1),
@@ -142,7 +150,7 @@ mod tests {
         let run = Run {
             subject: b"s",
             buffer,
-            names: buffer,
+            reply_buffer: buffer,
             entries: &entries,
             shared: None,
         };

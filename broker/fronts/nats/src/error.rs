@@ -81,8 +81,8 @@ impl CloseReason {
 
     /// Whether the client is still connected and reading, so that a final message can reach it.
     pub fn is_heard(&self) -> bool {
-        let is_gone = matches!(self, Self::ClientClosed | Self::Read(_) | Self::Write(_));
-        !is_gone && !self.is_slow_consumer()
+        let is_disconnected = matches!(self, Self::ClientClosed | Self::Read(_) | Self::Write(_));
+        !is_disconnected && !self.is_slow_consumer()
     }
 
     pub fn is_slow_consumer(&self) -> bool {

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
-use front_common::Open;
-pub use front_common::ports::Listening;
+use front_common::ConnectionCount;
+pub use front_common::ports::ListenAddrs;
 use front_jetstream::{API_LEVEL, FrontContext, JetStream, Peers};
 use mainstem_core::auth::Access;
 use mainstem_core::config::SYSTEM_ACCOUNT;
@@ -18,7 +18,7 @@ pub use wire_nats::NATS_VERSION;
 use crate::config::NatsConfig;
 use crate::encoder;
 use crate::info::Info;
-use crate::journey;
+use crate::message_trace;
 use crate::monitor::snapshot::{ClusterSnapshot, ConnSnapshot};
 
 /// Number of closed connections kept for monitoring, as in nats-server.
@@ -27,7 +27,7 @@ const MAX_CLOSED: usize = 10_000;
 /// Shared state of the NATS frontend.
 pub struct Front {
     pub node: Arc<Node>,
-    pub(crate) open: Open,
+    pub(crate) open: ConnectionCount,
     pub config: ArcSwap<NatsConfig>,
     /// The user database, shared by all frontends.
     pub access: Arc<Access>,
@@ -35,9 +35,9 @@ pub struct Front {
     pub server_id: String,
     pub start: SystemTime,
     pub system_account: String,
-    listening: OnceLock<Listening>,
+    listening: OnceLock<ListenAddrs>,
     pub jetstream_context: Arc<FrontContext>,
-    cluster: OnceLock<LookAtCluster>,
+    cluster: OnceLock<ClusterSnapshotFn>,
     connect_urls: ArcSwap<ConnectUrls>,
     lame_duck: AtomicBool,
     pub total_connections: AtomicU64,
@@ -45,12 +45,12 @@ pub struct Front {
     pub stale_connections: AtomicU64,
     pub stalls: AtomicU64,
     /// Number of message trace reports published.
-    pub(crate) reports: AtomicU64,
+    pub(crate) trace_reports: AtomicU64,
     closed: Mutex<VecDeque<ConnSnapshot>>,
 }
 
 /// Returns the current state of the cluster, for monitoring.
-type LookAtCluster = Box<dyn Fn() -> ClusterSnapshot + Send + Sync>;
+type ClusterSnapshotFn = Box<dyn Fn() -> ClusterSnapshot + Send + Sync>;
 
 /// `host:port` of every node that clients may connect to, including this one.
 #[derive(Clone, Debug, Default)]
@@ -76,7 +76,7 @@ impl Front {
         let jetstream_context = FrontContext::new(&node, &access, &server_id, server_name, &system_account);
         Self {
             node,
-            open: Open::default(),
+            open: ConnectionCount::default(),
             config: {
                 encoder::set_max_line(config.max_control_line_bytes);
                 ArcSwap::from_pointee(config)
@@ -94,13 +94,13 @@ impl Front {
             slow_consumers: AtomicU64::new(0),
             stale_connections: AtomicU64::new(0),
             stalls: AtomicU64::new(0),
-            reports: AtomicU64::new(0),
+            trace_reports: AtomicU64::new(0),
             closed: Mutex::default(),
         }
     }
 
     /// Records the bound listener addresses. Only the first call has an effect.
-    pub fn set_listening(&self, listening: Listening) {
+    pub fn set_listening(&self, listening: ListenAddrs) {
         // A second call would contradict the INFO already sent to clients.
         let _ = self.listening.set(listening);
     }
@@ -109,10 +109,10 @@ impl Front {
     pub fn set_cluster(
         self: &Arc<Self>,
         name: &str,
-        look: impl Fn() -> ClusterSnapshot + Send + Sync + 'static,
+        snapshot: impl Fn() -> ClusterSnapshot + Send + Sync + 'static,
     ) {
         // A node cannot change clusters while it runs.
-        let _ = self.cluster.set(Box::new(look));
+        let _ = self.cluster.set(Box::new(snapshot));
         self.jetstream_context
             .set_cluster(name, Arc::<Self>::downgrade(self));
     }
@@ -124,7 +124,7 @@ impl Front {
 
     /// The state of the peers, or `None` on a standalone node.
     pub fn cluster_snapshot(&self) -> Option<ClusterSnapshot> {
-        self.cluster.get().map(|look| look())
+        self.cluster.get().map(|snapshot| snapshot())
     }
 
     /// Sets the `connect_urls` that INFO advertises from now on.
@@ -132,7 +132,7 @@ impl Front {
         self.connect_urls.store(Arc::new(urls));
     }
 
-    pub fn listening(&self) -> Listening {
+    pub fn listening(&self) -> ListenAddrs {
         self.listening.get().cloned().unwrap_or_default()
     }
 
@@ -207,7 +207,7 @@ impl Front {
     }
 
     /// Remembers a closed connection for monitoring.
-    pub(crate) fn remember_closed(&self, snapshot: ConnSnapshot) {
+    pub(crate) fn record_closed(&self, snapshot: ConnSnapshot) {
         let mut closed = self.closed.lock();
         if closed.len() == MAX_CLOSED {
             closed.pop_front();
@@ -233,7 +233,7 @@ impl Peers for Front {
     }
 
     fn trace(self: Arc<Self>, source: Source, run: &Run<'_>) {
-        journey::asked(&self, source, run);
+        message_trace::on_hop_request(&self, source, run);
     }
 }
 

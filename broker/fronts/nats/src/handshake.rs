@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use front_common::Facts;
+use front_common::ConnectionInfo;
 use front_common::login::Endpoint;
 use mainstem_core::auth::{Credentials, Login};
 use mainstem_net::Greeter;
@@ -66,7 +66,7 @@ pub fn client_info(front: &Front, id: u64, nonce: &str, peer: SocketAddr, websoc
     info
 }
 
-pub(crate) fn endpoint<'a>(config: &'a NatsConfig, facts: &'a Facts) -> Endpoint<'a> {
+pub(crate) fn endpoint<'a>(config: &'a NatsConfig, facts: &'a ConnectionInfo) -> Endpoint<'a> {
     let (connection_type, config) = match (&facts.ws, &config.websocket) {
         (Some(_), Some(websocket)) => ("WEBSOCKET", websocket.tls.as_ref()),
         _ => ("STANDARD", config.tls.as_ref()),
@@ -81,7 +81,7 @@ pub(crate) fn endpoint<'a>(config: &'a NatsConfig, facts: &'a Facts) -> Endpoint
 }
 
 /// Authenticates the credentials from CONNECT, which are empty if the client sent none.
-pub fn check(front: &Front, label: &str, facts: &Facts, session: &Session) -> Login {
+pub fn authenticate(front: &Front, label: &str, facts: &ConnectionInfo, session: &Session) -> Login {
     let options = &session.options;
     let signature = URL_SAFE_NO_PAD
         .decode(&options.sig)

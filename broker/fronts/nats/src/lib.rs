@@ -9,7 +9,6 @@
 //! - `SUB` and `UNSUB` of a server-internal kind (routes, leaf nodes, gateways) are unknown operations.
 //! - Sizes are delivered in canonical form (see `wire-nats`).
 
-mod census;
 mod collect;
 pub mod config;
 mod connect;
@@ -19,7 +18,8 @@ mod error;
 mod front;
 mod handshake;
 mod info;
-mod journey;
+mod inspect;
+mod message_trace;
 pub mod monitor;
 mod ops;
 mod quote;
@@ -31,5 +31,5 @@ mod trace;
 pub use collect::Collector;
 pub use connection::Local;
 pub use error::CloseReason;
-pub use front::{ConnectUrls, Front, Listening, NATS_VERSION};
+pub use front::{ConnectUrls, Front, ListenAddrs, NATS_VERSION};
 pub use serve::{Bound, Serving, StartError, bind};

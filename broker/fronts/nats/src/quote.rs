@@ -38,7 +38,7 @@ mod tests {
     use super::quote;
 
     #[test]
-    fn as_go_prints() {
+    fn quoting_matches_go() {
         assert_eq!(quote(b"a.b"), r#""a.b""#);
         assert_eq!(quote(b"a\"\\\x00\xff\n"), r#""a\"\\\x00\xff\n""#);
         assert_eq!(quote("é".as_bytes()), "\"é\"");

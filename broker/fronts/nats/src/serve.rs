@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use front_common::Accepting;
-use front_common::accept::{close_all, close_some, gone, open_pairs};
+use front_common::AcceptLoops;
+use front_common::accept::{close_all, close_some, open_pairs, wait_until_closed};
 use front_jetstream::ApiGuard;
 use mainstem_core::auth::{AuthError, Principal};
 use mainstem_net::config::{ListenAddr, TlsConfig};
@@ -15,7 +15,7 @@ use crate::config::NatsConfig;
 use crate::connection::Local;
 use crate::encoder;
 use crate::error::CloseReason;
-use crate::front::{Front, Listening};
+use crate::front::{Front, ListenAddrs};
 use crate::handshake::{NatsGreeter, endpoint};
 use crate::ops;
 use crate::session::Session;
@@ -38,11 +38,11 @@ pub struct Serving {
     pub front: Arc<Front>,
     security: SharedSecurity,
     websocket_security: Option<SharedSecurity>,
-    accepting: Accepting,
+    accepting: AcceptLoops,
 }
 
 /// A new configuration with its certificates loaded.
-pub struct Renewed {
+pub struct PreparedConfig {
     config: NatsConfig,
     security: Security,
     websocket: Option<Security>,
@@ -60,16 +60,16 @@ pub struct Bound {
 ///
 /// # Errors
 /// An address cannot be bound, or a certificate is unusable.
-pub fn bind(config: &NatsConfig, places: &Arc<Semaphore>) -> Result<Bound, StartError> {
+pub fn bind(config: &NatsConfig, permits: &Arc<Semaphore>) -> Result<Bound, StartError> {
     let client = match config.is_port_off {
         true => None,
-        false => Some(listen(&config.listen, config.tls.as_ref())?.within(places)),
+        false => Some(listen(&config.listen, config.tls.as_ref())?.with_limit(permits)),
     };
     let security = client_security(config)?.shared();
     let websocket = match &config.websocket {
         None => None,
         Some(websocket) => Some((
-            listen(&websocket.listen, websocket.tls.as_ref())?.within(places),
+            listen(&websocket.listen, websocket.tls.as_ref())?.with_limit(permits),
             Security::with_websocket(websocket)?.shared(),
         )),
     };
@@ -107,8 +107,8 @@ impl Bound {
             .guards
             .add(Arc::new(ApiGuard(Arc::downgrade(&front.jetstream_context))));
         let websocket = self.websocket.as_ref().map(|(listener, _)| listener);
-        front.set_listening(Listening::of(self.client.as_ref(), websocket));
-        let mut accepting = Accepting::default();
+        front.set_listening(ListenAddrs::new(self.client.as_ref(), websocket));
+        let mut accepting = AcceptLoops::default();
         let greeter = || NatsGreeter(Arc::clone(&front));
         if let Some(client) = self.client {
             accepting.add::<Session>(client, &self.security, greeter(), &front);
@@ -132,21 +132,21 @@ impl Serving {
     }
 
     /// Announces lame duck mode, waits for `grace`, then closes the connections gradually over the rest of `total`.
-    pub async fn lame_duck(&mut self, whole: Duration, grace: Duration) {
+    pub async fn lame_duck(&mut self, total: Duration, grace: Duration) {
         self.stop_accepting().await;
         if self.front.open.count() == 0 {
             return;
         }
-        self.front.tell_lame_duck().await;
-        tokio::time::sleep(grace.min(whole)).await;
+        self.front.announce_lame_duck().await;
+        tokio::time::sleep(grace.min(total)).await;
         let clients = self.front.open.count().max(1);
-        let pause = (whole.saturating_sub(grace) / clients as u32).min(Duration::from_secs(1));
+        let delay = (total.saturating_sub(grace) / clients as u32).min(Duration::from_secs(1));
         for _ in 0..clients {
             if close_some::<Session>(&self.front, 1, &CloseReason::ServerShutdown).await == 0 {
                 break;
             }
-            if !pause.is_zero() {
-                tokio::time::sleep(pause).await;
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
             }
         }
         self.close_all(&CloseReason::ServerShutdown).await;
@@ -155,8 +155,8 @@ impl Serving {
     /// Announces lame duck mode, and waits up to `timeout` for clients to leave before closing the remaining connections.
     pub async fn drain(&mut self, timeout: Duration) {
         self.stop_accepting().await;
-        self.front.tell_lame_duck().await;
-        gone(&*self.front, timeout).await;
+        self.front.announce_lame_duck().await;
+        wait_until_closed(&*self.front, timeout).await;
         self.close_all(&CloseReason::ServerShutdown).await;
     }
 
@@ -168,11 +168,11 @@ impl Serving {
     ///
     /// # Errors
     /// A certificate is unusable.
-    pub fn renew(&self, config: NatsConfig) -> Result<Renewed, StartError> {
+    pub fn prepare_reload(&self, config: NatsConfig) -> Result<PreparedConfig, StartError> {
         let security = client_security(&config)?;
         let websocket = config.websocket.as_ref().map(Security::with_websocket);
         let websocket = websocket.transpose()?;
-        Ok(Renewed {
+        Ok(PreparedConfig {
             config,
             security,
             websocket,
@@ -181,34 +181,38 @@ impl Serving {
 
     /// Applies the reloadable parts of a new configuration: limits, timers, TLS files and users. Clients whose user was removed
     /// or whose credentials changed are disconnected. The others get their new permissions.
-    pub async fn reload(&self, renewed: Renewed) {
-        self.security.store(Arc::new(renewed.security));
-        if let (Some(shared), Some(websocket)) = (&self.websocket_security, renewed.websocket) {
+    pub async fn reload(&self, prepared: PreparedConfig) {
+        self.security.store(Arc::new(prepared.security));
+        if let (Some(shared), Some(websocket)) = (&self.websocket_security, prepared.websocket) {
             shared.store(Arc::new(websocket));
         }
-        encoder::set_max_line(renewed.config.max_control_line_bytes);
-        self.front.config.store(Arc::new(renewed.config));
-        self.front.node.ask_all(|_| reload_worker()).await;
-        self.close_surplus().await;
+        encoder::set_max_line(prepared.config.max_control_line_bytes);
+        self.front.config.store(Arc::new(prepared.config));
+        self.front.node.query_workers(|_| reload_worker()).await;
+        self.close_excess().await;
         self.front.broadcast_info().await;
     }
 
     /// Closes connections in excess of `max_connections`.
-    async fn close_surplus(&self) {
-        let most = self.front.config.load().most_connections();
-        let open = self.front.node.ask_all(|_| open_pairs::<Session>().count()).await;
-        let surplus = open.into_iter().sum::<usize>().saturating_sub(most);
-        if surplus == 0 {
+    async fn close_excess(&self) {
+        let max = self.front.config.load().connection_limit();
+        let open = self
+            .front
+            .node
+            .query_workers(|_| open_pairs::<Session>().count())
+            .await;
+        let excess = open.into_iter().sum::<usize>().saturating_sub(max);
+        if excess == 0 {
             return;
         }
-        close_some::<Session>(&self.front, surplus, &CloseReason::MaxConnections).await;
-        tracing::info!("Closed {surplus} connections to fall within max_connections");
+        close_some::<Session>(&self.front, excess, &CloseReason::MaxConnections).await;
+        tracing::info!("Closed {excess} connections to fall within max_connections");
     }
 }
 
 impl Front {
     /// Sends an INFO that asks clients to reconnect to another node.
-    async fn tell_lame_duck(&self) {
+    async fn announce_lame_duck(&self) {
         self.set_lame_duck();
         self.send_info().await;
     }
@@ -222,7 +226,7 @@ impl Front {
     }
 
     async fn send_info(&self) {
-        let ask = |_: &_| {
+        let send_on_worker = |_: &_| {
             let Some(local) = Local::current() else { return };
             for pair in local.pairs() {
                 let takes_info = {
@@ -236,7 +240,7 @@ impl Front {
             }
             local.worker.finish_batch();
         };
-        self.node.ask_all(ask).await;
+        self.node.query_workers(send_on_worker).await;
     }
 }
 
@@ -244,28 +248,28 @@ fn reload_worker() {
     let Some(local) = Local::current() else { return };
     let config = local.front.config.load();
     for pair in local.pairs() {
-        if !endpoint(&config, &pair.connection.facts).is_pinned() {
+        if !endpoint(&config, &pair.connection.info).is_pinned() {
             pair.connection.close(CloseReason::CredentialsChanged);
             continue;
         }
         let mut session = pair.connection.session.borrow_mut();
-        session.take_limits(&config);
-        let has_surplus = pair.conn.subscription_count() > session.max_subscriptions();
+        session.apply_limits(&config);
+        let exceeds_subscription_limit = pair.conn.subscription_count() > session.max_subscriptions();
         let Some(connected) = &mut session.identity else {
             continue;
         };
-        let renewed = local
+        let rechecked = local
             .front
             .access
             .recheck(connected)
             .map(|()| Principal::clone(connected));
         drop(session);
-        match renewed {
+        match rechecked {
             // Close without `-ERR`, as nats-server does: clients may treat an error as fatal, and these only need to reconnect.
             Err(AuthError::NoAccess) => pair.connection.close(CloseReason::ClientClosed),
             Err(AuthError::ConnectionLimit) => pair.connection.close(CloseReason::MaxAccountConnections),
             Err(_) => pair.connection.close(CloseReason::CredentialsChanged),
-            Ok(_) if has_surplus => pair.connection.close(CloseReason::MaxSubscriptions),
+            Ok(_) if exceeds_subscription_limit => pair.connection.close(CloseReason::MaxSubscriptions),
             Ok(principal) => ops::sub::apply_permissions(&pair.connection, &pair.conn, &principal),
         }
     }

@@ -18,7 +18,7 @@ use crate::connect::ConnectOptions;
 use crate::connection::Connection;
 use crate::error::CloseReason;
 use crate::front::Front;
-use crate::journey;
+use crate::message_trace;
 use crate::ops;
 use crate::trace;
 
@@ -74,7 +74,7 @@ impl Session {
     }
 
     /// Applies the configured limits, using the account's payload limit if it is lower.
-    pub(crate) fn take_limits(&mut self, config: &NatsConfig) {
+    pub(crate) fn apply_limits(&mut self, config: &NatsConfig) {
         self.limits.max_control_line = config.max_control_line_bytes;
         let account = self
             .identity
@@ -102,7 +102,7 @@ pub(crate) fn open(connection: &Connection, conn: &Rc<Conn>, greeted: bool) {
         ops::info::send(connection, conn, false);
     }
     let config = front.config.load();
-    if front.open.count() > config.most_connections() {
+    if front.open.count() > config.connection_limit() {
         tracing::error!("{} - maximum connections exceeded", connection.label(conn));
         connection.close(CloseReason::MaxConnections);
         return;
@@ -111,8 +111,8 @@ pub(crate) fn open(connection: &Connection, conn: &Rc<Conn>, greeted: bool) {
     if awaits_auth {
         let timeout = Duration::from_millis(config.auth_timeout_ms);
         let timers = &connection.local.timers;
-        timers.schedule(connection.facts.start + timeout, conn.id());
-    } else if let Err(reason) = ops::connect::enter_global(connection, conn) {
+        timers.schedule(connection.info.start + timeout, conn.id());
+    } else if let Err(reason) = ops::connect::join_global_account(connection, conn) {
         connection.close(reason);
     }
     ops::ping::schedule_first(connection, conn);
@@ -131,17 +131,17 @@ pub(crate) fn process(
 ) -> Result<Progress, CloseReason> {
     let worker = &connection.local.worker;
     let mut publisher = Publisher::new(worker, conn, data, shared);
-    let mut mode = Mode::of(connection);
+    let mut flags = SessionFlags::new(connection);
     let mut used = 0;
     let mut needs = 0;
     let mut is_active = false;
     while used < data.len() && !conn.is_closed() {
-        if mode.awaits_auth && !matches!(data[used], b'C' | b'c') {
-            ops::connect::without_credentials(connection, conn)?;
+        if flags.awaits_auth && !matches!(data[used], b'C' | b'c') {
+            ops::connect::authenticate_without_connect(connection, conn)?;
             publisher.identity_changed();
-            mode = Mode::of(connection);
+            flags = SessionFlags::new(connection);
         }
-        let (command, len) = match parse(&data[used..], &mode.limits) {
+        let (command, len) = match parse(&data[used..], &flags.limits) {
             Ok(Parsed::Command(command, len)) => (command, len),
             Ok(Parsed::Incomplete { total }) => {
                 needs = total;
@@ -149,30 +149,30 @@ pub(crate) fn process(
             }
             Err(error) => {
                 publisher.end_run();
-                return Err(complain(connection, conn, error));
+                return Err(log_protocol_error(connection, conn, error));
             }
         };
         used += len;
         // PONG does not count as activity. Otherwise every second PING to an idle client would be skipped.
         is_active |= !matches!(command, Command::Pong);
         // Cold functions take the command by value, because taking its address would keep it out of registers.
-        if mode.trace {
+        if flags.trace {
             trace::incoming(connection, conn, command, &data[used - len..used]);
         }
         match command {
-            Command::Publish(message) => publish(connection, conn, &mut publisher, &mode, &message),
+            Command::Publish(message) => publish(connection, conn, &mut publisher, &flags, &message),
             Command::Connect(json) => {
                 publisher.end_run();
                 ops::connect::connect(connection, conn, json)?;
                 publisher.identity_changed();
-                mode = Mode::of(connection);
+                flags = SessionFlags::new(connection);
                 if connection.session.borrow().verifying.is_some() {
                     break;
                 }
             }
             other => {
                 publisher.end_run();
-                control(connection, conn, other)?;
+                handle_control(connection, conn, other)?;
             }
         }
     }
@@ -184,7 +184,7 @@ pub(crate) fn process(
 }
 
 /// Session fields cached for the command loop.
-struct Mode {
+struct SessionFlags {
     limits: Limits,
     awaits_auth: bool,
     verbose: bool,
@@ -192,20 +192,20 @@ struct Mode {
     trace: bool,
 }
 
-impl Mode {
-    fn of(connection: &Connection) -> Self {
+impl SessionFlags {
+    fn new(connection: &Connection) -> Self {
         let session = connection.session.borrow();
         Self {
             limits: session.limits,
             awaits_auth: session.awaits_auth,
             verbose: session.options.verbose,
             pedantic: session.options.pedantic,
-            trace: trace::is_on(),
+            trace: trace::is_enabled(),
         }
     }
 }
 
-fn control(connection: &Connection, conn: &Rc<Conn>, command: Command<'_>) -> Result<(), CloseReason> {
+fn handle_control(connection: &Connection, conn: &Rc<Conn>, command: Command<'_>) -> Result<(), CloseReason> {
     match command {
         Command::Subscribe { subject, queue, sid } => {
             ops::sub::subscribe(connection, conn, subject, queue, sid)
@@ -229,10 +229,10 @@ fn publish<'a>(
     connection: &Connection,
     conn: &Rc<Conn>,
     publisher: &mut Publisher<'a>,
-    mode: &Mode,
+    flags: &SessionFlags,
     message: &Publish<'a>,
 ) {
-    if mode.pedantic && !subject::is_valid_literal(message.subject) {
+    if flags.pedantic && !subject::is_valid_literal(message.subject) {
         publisher.end_run();
         send_error(connection, conn, "Invalid Publish Subject");
     }
@@ -248,14 +248,14 @@ fn publish<'a>(
         || (message.header_len > 0 && nats::needs_encoding(&message.body[..message.header_len]))
     {
         publisher.end_run();
-        return send_converted(connection, conn, mode, *message);
+        return send_converted(connection, conn, flags, *message);
     }
-    send(connection, conn, publisher, mode, message);
+    send(connection, conn, publisher, flags, message);
 }
 
 /// Sends a message whose headers need tags, or whose subject carries a correlation ID.
 #[cold]
-fn send_converted(connection: &Connection, conn: &Rc<Conn>, mode: &Mode, message: Publish<'_>) {
+fn send_converted(connection: &Connection, conn: &Rc<Conn>, flags: &SessionFlags, message: Publish<'_>) {
     let (headers, payload) = message.body.split_at(message.header_len);
     let correlated = Correlated::of_subject(message.subject);
     let subject = correlated
@@ -278,7 +278,7 @@ fn send_converted(connection: &Connection, conn: &Rc<Conn>, mode: &Mode, message
         body,
     };
     let mut publisher = Publisher::new(&connection.local.worker, conn, &buffer, None);
-    send(connection, conn, &mut publisher, mode, &converted);
+    send(connection, conn, &mut publisher, flags, &converted);
 }
 
 #[inline(always)]
@@ -286,17 +286,17 @@ fn send<'a>(
     connection: &Connection,
     conn: &Rc<Conn>,
     publisher: &mut Publisher<'a>,
-    mode: &Mode,
+    flags: &SessionFlags,
     message: &Publish<'a>,
 ) {
     if message.header_len > 0
-        && journey::is_wanted(&message.body[..message.header_len])
-        && journey::publish(connection, conn, publisher, *message)
+        && message_trace::may_request_trace(&message.body[..message.header_len])
+        && message_trace::publish(connection, conn, publisher, *message)
     {
         return;
     }
     match publisher.publish(message.subject, message.reply, message.header_len, message.body) {
-        Ok(()) if mode.verbose => connection
+        Ok(()) if flags.verbose => connection
             .local
             .worker
             .enqueue(conn, |out| out.extend_from_slice(encode::OK)),
@@ -316,7 +316,7 @@ pub(crate) fn send_error(connection: &Connection, conn: &Rc<Conn>, text: &str) {
         .enqueue(conn, |out| encode::error(out, text));
 }
 
-fn complain(connection: &Connection, conn: &Conn, error: ProtocolError) -> CloseReason {
+fn log_protocol_error(connection: &Connection, conn: &Conn, error: ProtocolError) -> CloseReason {
     match &error {
         ProtocolError::Payload { size } => {
             let limit = connection.session.borrow().limits.max_payload;
@@ -332,7 +332,7 @@ fn complain(connection: &Connection, conn: &Conn, error: ProtocolError) -> Close
 
 /// Waits for the password verification that paused the session.
 pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
-    let answer = {
+    let verified = {
         let mut session = connection.session.borrow_mut();
         let Some(verifying) = &mut session.verifying else {
             return Poll::Ready(());
@@ -340,9 +340,9 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
         ready!(verifying.as_mut().poll(cx))
     };
     connection.session.borrow_mut().verifying = None;
-    let outcome = answer
+    let outcome = verified
         .map_err(CloseReason::from)
-        .and_then(|principal| ops::connect::accepted(connection, conn, principal));
+        .and_then(|principal| ops::connect::on_authenticated(connection, conn, principal));
     if let Err(reason) = outcome {
         connection.close(reason);
     }
@@ -387,6 +387,6 @@ pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseRea
         _ => {}
     }
     tracing::debug!("{label} - Client connection closed: {}", reason.name());
-    front.remember_closed(crate::collect::closed(connection, conn, reason));
+    front.record_closed(crate::collect::closed(connection, conn, reason));
     connection.session.borrow_mut().identity = None;
 }

@@ -3,21 +3,21 @@
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use mainstem_streams::Lead;
+use mainstem_streams::Leadership;
 
 /// Longer than any message is in flight between nodes. The fence must expire because terms restart when an in-memory group loses
 /// its state.
-const HOLDS: Duration = Duration::from_secs(60);
+const FENCE_DURATION: Duration = Duration::from_secs(60);
 const CLOCK_SKEW: Duration = Duration::from_secs(1);
 
 /// The latest leadership that a reader received a delivery from, and when it was first seen.
 #[derive(Debug, Default)]
-pub(crate) struct Fence(Option<(Lead, Instant)>);
+pub(crate) struct Fence(Option<(Leadership, Instant)>);
 
 impl Fence {
     /// A former leader has no message that was published after its successor appeared, so a lower term that delivers one
     /// belongs to a group that has restarted.
-    pub(crate) fn detect_restart(&mut self, lead: Lead, timestamp_ns: u64) {
+    pub(crate) fn detect_restart(&mut self, lead: Leadership, timestamp_ns: u64) {
         let age = || {
             (UNIX_EPOCH + Duration::from_nanos(timestamp_ns))
                 .elapsed()
@@ -28,14 +28,14 @@ impl Fence {
     }
 
     /// Whether to pass a delivery to the client. One from a former leader is rejected, because it may already be settled.
-    pub(crate) fn admits(&mut self, lead: Lead, now: impl FnOnce() -> Instant) -> bool {
-        let is_unknown = lead == Lead::default();
+    pub(crate) fn admits(&mut self, lead: Leadership, now: impl FnOnce() -> Instant) -> bool {
+        let is_unknown = lead == Leadership::default();
         if is_unknown || self.0.is_some_and(|(latest, _)| latest == lead) {
             return true;
         }
         let now = now();
         let is_late = self.0.is_some_and(|(latest, since)| {
-            lead.group == latest.group && lead.term < latest.term && now < since + HOLDS
+            lead.group == latest.group && lead.term < latest.term && now < since + FENCE_DURATION
         });
         if !is_late {
             self.0 = Some((lead, now));
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn a_new_message_of_a_lower_term_lifts_the_fence() {
-        let (mut fence, lead) = (Fence::default(), |term| Lead { group: 16, term });
+        let (mut fence, lead) = (Fence::default(), |term| Leadership { group: 16, term });
         assert!(fence.admits(lead(5), || Instant::now() - 5 * CLOCK_SKEW));
         for (timestamp_ns, is_admitted) in [(0, false), (u64::MAX, true)] {
             fence.detect_restart(lead(1), timestamp_ns);
@@ -59,13 +59,13 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_leader_of_the_same_group_is_not_heard_for_a_while() {
+    fn earlier_leader_of_the_same_group_is_fenced_temporarily() {
         let (mut fence, begin) = (Fence::default(), Instant::now());
-        let mut admits = |group, term, after| fence.admits(Lead { group, term }, || begin + after);
+        let mut admits = |group, term, after| fence.admits(Leadership { group, term }, || begin + after);
         assert!(admits(16, 4, Duration::ZERO) && admits(16, 5, Duration::ZERO));
         assert!(admits(0, 0, Duration::ZERO), "of an older version");
-        assert!(!admits(16, 4, HOLDS / 2) && admits(16, 5, HOLDS / 2));
-        assert!(admits(16, 2, HOLDS), "the group has begun anew");
-        assert!(admits(17, 1, HOLDS), "the queue has moved");
+        assert!(!admits(16, 4, FENCE_DURATION / 2) && admits(16, 5, FENCE_DURATION / 2));
+        assert!(admits(16, 2, FENCE_DURATION), "the group has begun anew");
+        assert!(admits(17, 1, FENCE_DURATION), "the queue has moved");
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use front_common::Open;
+use front_common::ConnectionCount;
 use front_common::embedded::{self, Embedded};
 use mainstem_core::auth::{Access, Principal};
 use mainstem_core::{Conn, Node};
@@ -18,9 +18,9 @@ use crate::serve::Protocol;
 /// Shared state of the AMQP frontend.
 pub struct Front<P: Protocol> {
     /// Random ID of this process, new with each start. Used in inbox names.
-    pub start: u64,
+    pub process_id: u64,
     pub node: Arc<Node>,
-    pub open: Open,
+    pub open: ConnectionCount,
     pub config: ArcSwap<P::Config>,
     pub access: Arc<Access>,
     pub counts: Counts,
@@ -47,9 +47,9 @@ pub fn count(counter: &AtomicU64) {
 impl<P: Protocol> Front<P> {
     pub fn new(node: Arc<Node>, config: P::Config, access: Arc<Access>) -> Self {
         Self {
-            start: rand::random(),
+            process_id: rand::random(),
             node,
-            open: Open::default(),
+            open: ConnectionCount::default(),
             config: ArcSwap::from_pointee(config),
             access,
             counts: Counts::default(),
@@ -77,7 +77,7 @@ impl<P: Protocol> Front<P> {
 
     /// The owner ID in the exclusive queues of a connection.
     pub fn owner(&self, conn: &Conn) -> Box<str> {
-        format!("{:016x}.{}", self.start, conn.id()).into()
+        format!("{:016x}.{}", self.process_id, conn.id()).into()
     }
 
     /// Connects a client in this process.
@@ -91,7 +91,7 @@ impl<P: Protocol> front_common::Front for Front<P> {
         &self.node
     }
 
-    fn open(&self) -> &Open {
+    fn connection_count(&self) -> &ConnectionCount {
         &self.open
     }
 

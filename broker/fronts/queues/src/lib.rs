@@ -12,5 +12,5 @@ mod serve;
 mod unconfirmed;
 
 pub use front::{Counts, Front, count};
-pub use reader::{MAX_ASKED, Reader};
+pub use reader::{MAX_PULL_BATCH, Reader};
 pub use serve::Protocol;

@@ -4,11 +4,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use front_common::accept::{close_all, gone, open_pairs};
+use front_common::accept::{close_all, open_pairs, wait_until_closed};
 use front_common::login::Endpoint;
-use front_common::ports::{Bound, OpenPorts, Ports};
-use front_common::serving::Served;
-use front_common::{Connection, Facts, Local, Pair, Session};
+use front_common::ports::{BoundPorts, OpenPorts, Ports};
+use front_common::serving::FrontLifecycle;
+use front_common::{Connection, ConnectionInfo, Local, Pair, Session};
 use mainstem_core::Conn;
 use mainstem_core::auth::{AuthError, Connected, Principal};
 
@@ -34,30 +34,30 @@ pub trait Protocol: Session<Front = Front<Self>, Greeting = (), Close: Sync> {
     /// The close reason at shutdown.
     fn stopping() -> Self::Close;
 
-    fn endpoint<'a>(config: &'a Self::Config, facts: &'a Facts) -> Endpoint<'a> {
+    fn endpoint<'a>(config: &'a Self::Config, facts: &'a ConnectionInfo) -> Endpoint<'a> {
         Self::ports(config).endpoint(Self::CONNECTION_TYPES, facts)
     }
 }
 
-impl<P: Protocol> Served for Front<P> {
+impl<P: Protocol> FrontLifecycle for Front<P> {
     type Config = P::Config;
 
     fn ports(config: &P::Config) -> Option<Ports<'_>> {
         P::is_enabled(config).then(|| P::ports(config))
     }
 
-    fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts {
+    fn accept(self: &Arc<Self>, bound: BoundPorts) -> OpenPorts {
         bound.open::<P>(self)
     }
 
     async fn reload(&self, config: P::Config) {
         self.config.store(Arc::new(config));
-        self.node.ask_all(|_| reload_worker::<P>()).await;
+        self.node.query_workers(|_| reload_worker::<P>()).await;
     }
 
-    async fn end_clients(self: &Arc<Self>, timeout: Duration) {
+    async fn disconnect_clients(self: &Arc<Self>, timeout: Duration) {
         close_all::<P>(self, &P::stopping()).await;
-        gone(&**self, timeout).await;
+        wait_until_closed(&**self, timeout).await;
     }
 }
 
@@ -66,10 +66,10 @@ fn reload_worker<P: Protocol>() {
         return;
     };
     for pair in open_pairs::<P>() {
-        if let Err(why) = recheck(&pair) {
+        if let Err(reason) = recheck(&pair) {
             // Nothing may be delivered while the connection closes.
             local.worker.unsubscribe_all(&pair.conn);
-            pair.connection.close(P::revoked(why));
+            pair.connection.close(P::revoked(reason));
         }
     }
     local.worker.invalidate_routes();
@@ -78,7 +78,7 @@ fn reload_worker<P: Protocol>() {
 
 fn recheck<P: Protocol>(Pair { connection, conn }: &Pair<P>) -> Result<(), String> {
     let (local, config) = (&connection.local, connection.local.front.config.load());
-    let endpoint = P::endpoint(&config, &connection.facts);
+    let endpoint = P::endpoint(&config, &connection.info);
     let renewed = connection.session.borrow_mut().connected().map(|connected| {
         endpoint
             .recheck(&local.front.access, connected)

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Write;
 use std::sync::Arc;
 
-use front_common::{Close, Ended};
+use front_common::{Close, CommonClose};
 use mainstem_core::budget::Exhausted;
 use mainstem_queues::{ArgumentError, Inequivalent};
 use mainstem_streams::error::Error;
@@ -12,23 +12,23 @@ use wire_stomp::selector::SelectorError;
 use wire_stomp::{Frame, ProtocolError};
 
 /// Maximum size of the offending frame's excerpt in an ERROR.
-const MAX_REPEATED_BYTES: usize = 2048;
+const MAX_EXCERPT_BYTES: usize = 2048;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CloseReason {
-    Ended(Ended),
+    Ended(CommonClose),
     /// The client sent DISCONNECT.
     Disconnected,
     /// The socket stayed unwritable past the write deadline.
     WriteDeadline,
     /// The client accepts none of the supported protocol versions.
     UnknownVersion,
-    Told(Arc<Told>),
+    ErrorFrame(Arc<ErrorFrame>),
 }
 
 /// The contents of an ERROR frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct ErrorFrame {
     pub(crate) kind: Kind,
     pub(crate) message: Cow<'static, str>,
     /// The `receipt` header of the offending frame.
@@ -80,8 +80,8 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    pub(crate) fn session(why: impl Into<Cow<'static, str>>) -> Self {
-        Self::Session(why.into())
+    pub(crate) fn session(reason: impl Into<Cow<'static, str>>) -> Self {
+        Self::Session(reason.into())
     }
 
     pub(crate) fn no_queues() -> Self {
@@ -89,28 +89,28 @@ impl Refusal {
     }
 
     /// Converts this rejection of `frame` into the reason for closing the connection.
-    pub(crate) fn of(self, frame: &Frame<'_>) -> CloseReason {
+    pub(crate) fn into_close_reason(self, frame: &Frame<'_>) -> CloseReason {
         let kind = match self {
             Self::Protocol(_) | Self::Selector(_) => Kind::Protocol,
             _ => Kind::Refused,
         };
-        CloseReason::Told(Arc::new(Told {
+        CloseReason::ErrorFrame(Arc::new(ErrorFrame {
             kind,
             message: self.to_string().into(),
             receipt: frame.receipt().map(|receipt| (&*receipt).into()),
-            frame: repeated(frame),
+            frame: frame_excerpt(frame),
         }))
     }
 }
 
 /// Renders a frame's command and headers for an ERROR body. Returns nothing for CONNECT, which contains credentials.
-fn repeated(frame: &Frame<'_>) -> String {
+fn frame_excerpt(frame: &Frame<'_>) -> String {
     if matches!(frame.command.name(), "CONNECT" | "STOMP") {
         return String::new();
     }
     let mut text = format!("{}\n", frame.command);
     for (name, value) in frame.headers.iter() {
-        if text.len() + name.len() + value.len() < MAX_REPEATED_BYTES {
+        if text.len() + name.len() + value.len() < MAX_EXCERPT_BYTES {
             // Writing to a `String` cannot fail.
             let _ = writeln!(text, "{name}:{value}");
         }
@@ -119,8 +119,12 @@ fn repeated(frame: &Frame<'_>) -> String {
 }
 
 impl CloseReason {
-    pub(crate) fn told(kind: Kind, message: impl Into<Cow<'static, str>>, receipt: Option<Box<str>>) -> Self {
-        Self::Told(Arc::new(Told {
+    pub(crate) fn with_error(
+        kind: Kind,
+        message: impl Into<Cow<'static, str>>,
+        receipt: Option<Box<str>>,
+    ) -> Self {
+        Self::ErrorFrame(Arc::new(ErrorFrame {
             kind,
             message: message.into(),
             receipt,
@@ -129,25 +133,27 @@ impl CloseReason {
     }
 
     pub(crate) fn refused(message: impl Into<Cow<'static, str>>) -> Self {
-        Self::told(Kind::Refused, message, None)
+        Self::with_error(Kind::Refused, message, None)
     }
 
     /// Returns a description for the log.
     pub fn name(&self) -> &str {
         match self {
-            Self::Ended(Ended::Closed) => "closed by the client",
-            Self::Ended(Ended::Read(why) | Ended::Write(why)) => why,
-            Self::Ended(Ended::Behind { .. }) => "pending bytes limit exceeded (limits.max_pending)",
+            Self::Ended(CommonClose::Closed) => "closed by the client",
+            Self::Ended(CommonClose::Read(reason) | CommonClose::Write(reason)) => reason,
+            Self::Ended(CommonClose::SlowConsumer { .. }) => {
+                "pending bytes limit exceeded (limits.max_pending)"
+            }
             Self::Disconnected => "disconnected",
             Self::WriteDeadline => "write timed out (stomp.write_deadline)",
             Self::UnknownVersion => "unsupported protocol version",
-            Self::Told(told) => &told.message,
+            Self::ErrorFrame(error_frame) => &error_frame.message,
         }
     }
 }
 
-impl From<Ended> for CloseReason {
-    fn from(ended: Ended) -> Self {
+impl From<CommonClose> for CloseReason {
+    fn from(ended: CommonClose) -> Self {
         Self::Ended(ended)
     }
 }
@@ -164,17 +170,23 @@ impl From<ProtocolError> for CloseReason {
             ProtocolError::FrameTooLong { .. } => Kind::TooLong,
             _ => Kind::Protocol,
         };
-        Self::told(kind, error.to_string(), None)
+        Self::with_error(kind, error.to_string(), None)
     }
 }
 
 impl Close for CloseReason {
-    fn is_heard(&self) -> bool {
-        matches!(self, Self::Told(_) | Self::UnknownVersion | Self::Disconnected)
+    fn expects_client_to_read(&self) -> bool {
+        matches!(
+            self,
+            Self::ErrorFrame(_) | Self::UnknownVersion | Self::Disconnected
+        )
     }
 
     fn is_slow_consumer(&self) -> bool {
-        matches!(self, Self::Ended(Ended::Behind { .. }) | Self::WriteDeadline)
+        matches!(
+            self,
+            Self::Ended(CommonClose::SlowConsumer { .. }) | Self::WriteDeadline
+        )
     }
 
     fn websocket(&self) -> (u16, &'static str) {
@@ -182,7 +194,7 @@ impl Close for CloseReason {
             Self::Ended(_) | Self::Disconnected => (1000, ""),
             Self::WriteDeadline => (1008, "slow consumer"),
             Self::UnknownVersion => (1002, "unsupported protocol version"),
-            Self::Told(told) => match told.kind {
+            Self::ErrorFrame(error_frame) => match error_frame.kind {
                 Kind::Stopping => (1001, "server is shutting down"),
                 Kind::Protocol => (1002, "protocol error"),
                 Kind::TooLong => (1009, "frame too long"),

@@ -7,7 +7,7 @@ use front_common::ports::Ports;
 use front_queues::Protocol;
 use mainstem_core::Conn;
 use mainstem_core::auth::Connected;
-use mainstem_streams::Guest;
+use mainstem_streams::ClientOnlyNode;
 use wire_stomp::Limits;
 
 use crate::config::{DEFAULT_PORT, StompConfig};
@@ -17,22 +17,26 @@ use crate::consume::subscribe;
 use crate::error::{CloseReason, Kind};
 
 /// Maximum frame size before authentication.
-const HELLO_BYTES: usize = 64 << 10;
+const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
 
 pub type Front = front_queues::Front<Session>;
 
 #[derive(Default)]
 pub struct State {
     /// Set on a client-only cluster node, which stores no streams.
-    pub guest: ArcSwapOption<Guest>,
+    pub guest: ArcSwapOption<ClientOnlyNode>,
 }
 
 /// Returns the parser limits for a client before or after authentication.
-pub(crate) fn limits(front: &Front, is_known: bool) -> Limits {
+pub(crate) fn limits(front: &Front, is_authenticated: bool) -> Limits {
     let config = front.config.load();
-    let most = if is_known { usize::MAX } else { HELLO_BYTES };
+    let max_bytes = if is_authenticated {
+        usize::MAX
+    } else {
+        MAX_UNAUTHENTICATED_BYTES
+    };
     Limits {
-        max_frame_bytes: config.max_frame_bytes.min(most),
+        max_frame_bytes: config.max_frame_bytes.min(max_bytes),
         max_line_bytes: config.max_header_bytes,
         max_headers: config.max_headers,
     }
@@ -81,6 +85,6 @@ impl Protocol for Session {
 
     fn stopping() -> CloseReason {
         let why = "server is shutting down: reconnect to another node";
-        CloseReason::told(Kind::Stopping, why, None)
+        CloseReason::with_error(Kind::Stopping, why, None)
     }
 }

@@ -17,7 +17,7 @@ fuzz_target!(|input: (u8, u8, &[u8])| {
         deflate: switches & 1 != 0,
         allow_unmasked: switches & 2 != 0,
         browser: switches & 4 != 0,
-        whole_deflated: switches & 8 != 0,
+        unfragmented_deflate: switches & 8 != 0,
         max_inflated_bytes: MAX_INFLATED_BYTES,
     };
     let whole = decode(options, raw, raw.len());

@@ -39,7 +39,7 @@ pub(super) fn certified_key(
     key: &Path,
 ) -> Result<Arc<CertifiedKey>, TlsError> {
     let chain = certificates(Role::Certificate, cert)?;
-    if chain.iter().any(|one| parse(one).is_none()) {
+    if chain.iter().any(|certificate| parse(certificate).is_none()) {
         return Err(unusable(Role::Certificate, cert, "malformed certificate".into()));
     }
     let der = private_key(key)?;
@@ -51,7 +51,10 @@ pub(super) fn certified_key(
         unusable(Role::Key, key, reason)
     })?;
     let (cert, key) = (cert.to_owned(), key.to_owned());
-    match chain.iter().position(|one| is_of(one, &*signer)) {
+    match chain
+        .iter()
+        .position(|certificate| matches_key(certificate, &*signer))
+    {
         Some(0) => Ok(Arc::new(CertifiedKey::new(chain, signer))),
         Some(_) => Err(TlsError::Order { cert }),
         None => Err(TlsError::Mismatch { cert, key }),
@@ -59,7 +62,7 @@ pub(super) fn certified_key(
 }
 
 /// Whether the certificate contains the signer's public key. Also handles X.509 version 1, which rustls cannot parse.
-fn is_of(certificate: &CertificateDer<'_>, signer: &dyn SigningKey) -> bool {
+fn matches_key(certificate: &CertificateDer<'_>, signer: &dyn SigningKey) -> bool {
     let Some(public_key) = signer.public_key() else {
         return true;
     };

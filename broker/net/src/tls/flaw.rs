@@ -37,7 +37,7 @@ pub enum Flaw {
 
 impl Flaw {
     /// Finds the defect of a client certificate, if any.
-    pub(super) fn of(der: &[u8]) -> Option<Self> {
+    pub(super) fn of_certificate(der: &[u8]) -> Option<Self> {
         let certificate = parse(der)?;
         if certificate.version() != X509Version::V3 {
             return Some(Self::Version1);

@@ -1,6 +1,6 @@
 //! Server-side TLS: loads certificates and keys, verifies client certificates and describes the peer.
 
-mod clients;
+mod client_auth;
 mod files;
 mod flaw;
 pub mod name;
@@ -22,7 +22,7 @@ use thiserror::Error;
 use x509_parser::prelude::X509Certificate;
 
 use crate::config::TlsConfig;
-pub(crate) use clients::reason;
+pub(crate) use client_auth::reason;
 pub use files::Role;
 pub use outbound::client_config;
 pub use peer::{PeerCertificate, TlsInfo, peer_names};
@@ -126,7 +126,8 @@ impl ServerTls {
     pub fn is_pinned(&self, connection: &ServerConnection) -> bool {
         let pins = &self.settings.pinned_certs;
         pins.is_empty()
-            || PeerCertificate::of(connection).is_some_and(|peer| pins.contains(&peer.spki_sha256))
+            || PeerCertificate::from_connection(connection)
+                .is_some_and(|peer| pins.contains(&peer.spki_sha256))
     }
 }
 
@@ -144,13 +145,13 @@ pub fn server_config(settings: &TlsConfig) -> Result<Arc<ServerConfig>, TlsError
     let certified = files::certified_key(&provider, &settings.cert_file, &settings.key_file)?;
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions)?;
     let verifier = client_verifier(&provider, settings)?;
-    let asks = verifier.is_some();
+    let verifies_clients = verifier.is_some();
     let builder = match verifier {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(Arc::new(OneCertificate(certified)));
-    if asks {
+    if verifies_clients {
         // Disable resumption: a resumed session presents no certificate, so its expiry would go unnoticed.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -199,7 +200,7 @@ fn client_verifier(
         Some(path) => files::authorities(path)?,
         None => files::system_authorities()?,
     };
-    clients::verifier(provider, roots).map(Some)
+    client_auth::verifier(provider, roots).map(Some)
 }
 
 /// Version of a finished handshake as nats-server shows it: "1.2", "1.3".

@@ -37,7 +37,7 @@ pub struct Subject(Vec<Vec<(String, String)>>);
 
 impl Subject {
     /// `None` when an attribute is malformed or not a string.
-    pub(super) fn of(name: &X509Name<'_>) -> Option<Self> {
+    pub(super) fn from_x509(name: &X509Name<'_>) -> Option<Self> {
         let names = name.iter().map(|relative| {
             relative
                 .iter()
@@ -111,15 +111,15 @@ struct RelativeName(Vec<(String, String)>);
 
 impl PartialEq for RelativeName {
     fn eq(&self, other: &Self) -> bool {
-        let holds = |names: &Self, (kind, value): &(String, String)| {
+        let contains = |names: &Self, (kind, value): &(String, String)| {
             names
                 .0
                 .iter()
                 .any(|(k, v)| k.eq_ignore_ascii_case(kind) && v == value)
         };
         self.0.len() == other.0.len()
-            && self.0.iter().all(|pair| holds(other, pair))
-            && other.0.iter().all(|pair| holds(self, pair))
+            && self.0.iter().all(|pair| contains(other, pair))
+            && other.0.iter().all(|pair| contains(self, pair))
     }
 }
 

@@ -201,9 +201,9 @@ fn may_issue(authority: &X509Certificate<'_>, depth: usize) -> bool {
         .extensions()
         .iter()
         .all(|extension| match extension.parsed_extension() {
-            ParsedExtension::BasicConstraints(basic) => basic
-                .path_len_constraint
-                .is_none_or(|most| depth <= most as usize),
+            ParsedExtension::BasicConstraints(basic) => {
+                basic.path_len_constraint.is_none_or(|max| depth <= max as usize)
+            }
             ParsedExtension::KeyUsage(usage) => usage.key_cert_sign(),
             ParsedExtension::ExtendedKeyUsage(usage) => usage.server_auth || usage.any,
             // A common name would escape name constraints.

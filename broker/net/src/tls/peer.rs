@@ -19,13 +19,13 @@ pub struct TlsInfo {
 }
 
 impl TlsInfo {
-    pub(crate) fn of(connection: &ServerConnection) -> Self {
+    pub(crate) fn from_connection(connection: &ServerConnection) -> Self {
         let suite = connection.negotiated_cipher_suite();
         let suite = suite.and_then(|suite| suite.suite().as_str()).unwrap_or_default();
         Self {
             version: version_name(connection),
             cipher: suite.replacen("TLS13_", "TLS_", 1),
-            peer: PeerCertificate::of(connection),
+            peer: PeerCertificate::from_connection(connection),
         }
     }
 }
@@ -47,13 +47,13 @@ pub struct PeerCertificate {
 
 impl PeerCertificate {
     /// Parses the peer's leaf certificate, if it presented one.
-    pub fn of(connection: &ServerConnection) -> Option<Self> {
+    pub fn from_connection(connection: &ServerConnection) -> Option<Self> {
         Self::parse(connection.peer_certificates()?.first()?)
     }
 
     fn parse(der: &[u8]) -> Option<Self> {
         let certificate = super::parse(der)?;
-        let subject = Subject::of(certificate.subject()).unwrap_or_default();
+        let subject = Subject::from_x509(certificate.subject()).unwrap_or_default();
         let go_string = subject.to_go_string();
         let components = subject.domain_components();
         let mut subjects = Vec::new();
@@ -110,7 +110,7 @@ impl PeerCertificate {
 /// The candidate user names of a verified client certificate, in nats-server's order: e-mail addresses, DNS names, URIs, the
 /// subject in RFC 2253 form, the subject as Go prints it. Empty without a certificate.
 pub fn peer_names(connection: &ServerConnection) -> Vec<String> {
-    PeerCertificate::of(connection)
+    PeerCertificate::from_connection(connection)
         .map(|peer| peer.names())
         .unwrap_or_default()
 }
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stand_in_order_of_preference() {
+    fn names_are_in_order_of_preference() {
         let names = [
             "bob@example.com",
             "app.example",
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_is_found_by_any_name_but_by_the_best_one_first() {
+    fn user_mapping_uses_the_most_preferred_matching_name() {
         let peer = certificate();
         let user = |users: &[&'static str]| {
             let find = |name: &str| users.iter().copied().find(|user| *user == name);

@@ -26,7 +26,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 const ACCEPT_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const DEFLATE_EXTENSION: &str = "permessage-deflate";
-const DEFLATE_ANSWER: &str = "Sec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover; client_no_context_takeover\r\n";
+const DEFLATE_RESPONSE_HEADER: &str = "Sec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover; client_no_context_takeover\r\n";
 
 /// A listener's rules for upgrade requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -252,7 +252,7 @@ fn accept(request: &Request<'_>, rules: &UpgradeRules) -> Result<Upgrade, Refusa
         allow_unmasked,
         browser,
         // Chrome's user agent also contains "Safari/", but only Safari's contains "Version/".
-        whole_deflated: browser && agent.contains("Version/") && agent.contains("Safari/"),
+        unfragmented_deflate: browser && agent.contains("Version/") && agent.contains("Safari/"),
         max_inflated_bytes: rules.max_inflated_bytes,
     };
     let subprotocol = rules
@@ -347,7 +347,11 @@ fn cookies(header: &str) -> impl Iterator<Item = (String, String)> {
 }
 
 fn response(key: &str, options: &WsOptions, subprotocol: Option<&str>) -> Vec<u8> {
-    let extensions = if options.deflate { DEFLATE_ANSWER } else { "" };
+    let extensions = if options.deflate {
+        DEFLATE_RESPONSE_HEADER
+    } else {
+        ""
+    };
     let masking = if options.allow_unmasked {
         "Nats-No-Masking: true\r\n"
     } else {

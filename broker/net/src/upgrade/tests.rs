@@ -29,13 +29,13 @@ fn without(header: &str) -> Vec<u8> {
     )
 }
 
-fn judge(request: &[u8]) -> Result<Upgrade, Refusal> {
+fn parse_default(request: &[u8]) -> Result<Upgrade, Refusal> {
     parse(request, false, &UpgradeRules::default()).map(Option::unwrap)
 }
 
 #[test]
 fn the_rfc_example_is_accepted() {
-    let upgrade = judge(&with(&[])).unwrap();
+    let upgrade = parse_default(&with(&[])).unwrap();
     assert_eq!(
         String::from_utf8(upgrade.response).unwrap(),
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
@@ -45,7 +45,7 @@ fn the_rfc_example_is_accepted() {
 }
 
 #[test]
-fn a_request_may_come_in_pieces() {
+fn partial_request_needs_more_input() {
     let whole = with(&[]);
     for cut in 0..whole.len() {
         assert_eq!(
@@ -57,7 +57,7 @@ fn a_request_may_come_in_pieces() {
 }
 
 #[test]
-fn what_is_missing_or_wrong_is_refused_as_nats_server_does() {
+fn invalid_handshakes_are_refused_like_nats_server() {
     let cases: [(Vec<u8>, u16, &str); 8] = [
         (
             request(&[&["POST / HTTP/1.1"], &LINES[1..]].concat()),
@@ -89,7 +89,7 @@ fn what_is_missing_or_wrong_is_refused_as_nats_server_does() {
         ),
     ];
     for (request, status, reason) in cases {
-        let refusal = judge(&request).unwrap_err();
+        let refusal = parse_default(&request).unwrap_err();
         assert_eq!(
             refusal,
             Refusal::Handshake {
@@ -107,7 +107,7 @@ fn what_is_missing_or_wrong_is_refused_as_nats_server_does() {
 #[test]
 fn refusals_are_worded_like_gos_http_server() {
     assert_eq!(
-        String::from_utf8(judge(&without("Upgrade")).unwrap_err().response()).unwrap(),
+        String::from_utf8(parse_default(&without("Upgrade")).unwrap_err().response()).unwrap(),
         "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nSec-Websocket-Version: 13\r\n\
          X-Content-Type-Options: nosniff\r\nContent-Length: 12\r\nConnection: close\r\n\r\nBad Request\n"
     );
@@ -123,20 +123,20 @@ fn refusals_are_worded_like_gos_http_server() {
         (with(&["X: a"; 65]), "431 Request Header Fields Too Large"),
     ];
     for (request, body) in bodies {
-        let response = judge(&request).unwrap_err().response();
+        let response = parse_default(&request).unwrap_err().response();
         let response = String::from_utf8(response).unwrap();
         assert!(response.ends_with(&format!("\r\n\r\n{body}")), "{response}");
     }
 }
 
 #[test]
-fn an_endless_header_is_cut_off() {
+fn oversized_request_gets_431() {
     let mut endless = request(&LINES[..2]);
     endless.truncate(endless.len() - 2);
     endless.extend_from_slice(b"X: ");
     endless.resize(MAX_REQUEST_BYTES, b'a');
     assert_eq!(
-        judge(&endless),
+        parse_default(&endless),
         Err(Refusal::Http {
             status: 431,
             reason: ""
@@ -145,15 +145,15 @@ fn an_endless_header_is_cut_off() {
 }
 
 #[test]
-fn frames_before_the_answer_are_refused_silently() {
+fn frames_before_the_response_are_refused_silently() {
     let mut early = with(&[]);
     early.push(0x82);
-    assert_eq!(judge(&early), Err(Refusal::EarlyData));
+    assert_eq!(parse_default(&early), Err(Refusal::EarlyData));
     assert!(Refusal::EarlyData.response().is_empty());
 }
 
 #[test]
-fn deflate_is_agreed_on_only_if_both_want_it() {
+fn deflate_is_negotiated_only_if_offered_and_enabled() {
     let rules = UpgradeRules {
         compression: true,
         ..UpgradeRules::default()
@@ -165,7 +165,7 @@ fn deflate_is_agreed_on_only_if_both_want_it() {
         "\r\nSec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover; \
          client_no_context_takeover\r\n"
     ));
-    assert!(!judge(&offer).unwrap().options.deflate);
+    assert!(!parse_default(&offer).unwrap().options.deflate);
     assert!(!parse(&with(&[]), false, &rules).unwrap().unwrap().options.deflate);
 }
 
@@ -211,12 +211,12 @@ fn origins_are_checked() {
         ),
     ];
     for (rules, over_tls, origin, refused) in cases {
-        let answer = parse(&with(&[&format!("Origin: {origin}")]), over_tls, rules);
+        let result = parse(&with(&[&format!("Origin: {origin}")]), over_tls, rules);
         let expected = refused.map(|why| Refusal::Handshake {
             status: 403,
             reason: format!("origin not allowed: {why}").into(),
         });
-        assert_eq!(answer.err(), expected, "{origin}");
+        assert_eq!(result.err(), expected, "{origin}");
         assert!(parse(&with(&[]), over_tls, rules).is_ok(), "no Origin, no check");
     }
 }
@@ -233,26 +233,28 @@ fn allowed_origins_must_be_able_to_match() {
 }
 
 #[test]
-fn the_client_is_described() {
+fn extracts_client_info_from_headers() {
     let request = with(&[
         "Cookie: jwt=abc; user=\"bob\"; broken",
         "X-Forwarded-For: 10.1.2.3",
         "User-Agent: Mozilla/5.0 (Macintosh) Version/17.0 Safari/605.1",
         "Nats-No-Masking: true",
     ]);
-    let upgrade = judge(&request).unwrap();
+    let upgrade = parse_default(&request).unwrap();
     assert_eq!(
         upgrade.info.cookies,
         [("jwt".into(), "abc".into()), ("user".into(), "bob".into())]
     );
     assert_eq!(upgrade.info.forwarded_for, Some("10.1.2.3".parse().unwrap()));
-    assert!(upgrade.options.browser && upgrade.options.whole_deflated && upgrade.options.allow_unmasked);
+    assert!(
+        upgrade.options.browser && upgrade.options.unfragmented_deflate && upgrade.options.allow_unmasked
+    );
     assert!(
         String::from_utf8(upgrade.response)
             .unwrap()
             .contains("\r\nNats-No-Masking: true\r\n")
     );
-    let chain = judge(&with(&[
+    let chain = parse_default(&with(&[
         "X-Forwarded-For: 10.1.2.3, 10.1.2.4",
         "User-Agent: Mozilla Chrome",
     ]))

@@ -7,7 +7,7 @@ use super::frame::{self, FIN, MASKED, MAX_CONTROL_BYTES, MAX_HEADER_BYTES, RSV1,
 use super::{Progress, WsError, WsOptions, status};
 
 /// A decode call pauses after appending this many bytes, so that a small input cannot inflate without bound.
-pub const PAUSE_BYTES: usize = 64 * 1024;
+pub const OUTPUT_LIMIT_BYTES: usize = 64 * 1024;
 /// Input inflated per step. Deflate expands by a factor of at most 1,032, so a call overshoots its output limit by at most 528
 /// KiB.
 const INFLATE_STEP_BYTES: usize = 512;
@@ -64,9 +64,9 @@ impl Decoder {
         &mut self,
         raw: &[u8],
         plain: &mut Vec<u8>,
-        answer: &mut dyn FnMut(Control<'_>),
+        respond: &mut dyn FnMut(Control<'_>),
     ) -> Result<Progress, WsError> {
-        let pause_at = plain.len() + PAUSE_BYTES;
+        let pause_at = plain.len() + OUTPUT_LIMIT_BYTES;
         let mut rest = raw;
         loop {
             let Some(frame) = self.frame else {
@@ -79,7 +79,7 @@ impl Decoder {
                 if !self.read_control(frame, &mut rest) {
                     return Ok(Progress::Done);
                 }
-                if self.finish_control(frame.first, answer)? {
+                if self.finish_control(frame.first, respond)? {
                     return Ok(Progress::Closed);
                 }
             } else {
@@ -140,7 +140,7 @@ impl Decoder {
     }
 
     fn begin_frame(&mut self) -> Result<(), WsError> {
-        let extent = frame::extent(&self.header[..self.header_len]);
+        let extent = frame::length_and_mask(&self.header[..self.header_len]);
         self.header_len = 0;
         if extent.payload_bytes >> 63 != 0 {
             return Err(WsError::protocol("invalid 64-bit payload length"));
@@ -169,18 +169,18 @@ impl Decoder {
         self.control.extend_from_slice(part);
         frame.mask = frame::unmask(&mut self.control[start..], frame.mask);
         frame.remaining -= part.len() as u64;
-        let whole = frame.remaining == 0;
-        self.frame = (!whole).then_some(frame);
-        whole
+        let complete = frame.remaining == 0;
+        self.frame = (!complete).then_some(frame);
+        complete
     }
 
     /// Responds to a complete control frame. Returns true if it was a close frame.
-    fn finish_control(&mut self, first: u8, answer: &mut dyn FnMut(Control<'_>)) -> Result<bool, WsError> {
+    fn finish_control(&mut self, first: u8, respond: &mut dyn FnMut(Control<'_>)) -> Result<bool, WsError> {
         let payload = std::mem::take(&mut self.control);
         match first & 0x0f {
-            opcode::PING => answer(Control::Ping(&payload)),
+            opcode::PING => respond(Control::Ping(&payload)),
             opcode::CLOSE => {
-                answer(Control::Close(close_answer(&payload)?));
+                respond(Control::Close(close_response(&payload)?));
                 return Ok(true);
             }
             _ => {}
@@ -257,7 +257,7 @@ fn take<'a>(rest: &mut &'a [u8], remaining: u64, limit: usize) -> &'a [u8] {
 }
 
 /// Builds the response to a close frame, echoing its status and reason.
-fn close_answer(payload: &[u8]) -> Result<Option<(u16, Cow<'_, str>)>, WsError> {
+fn close_response(payload: &[u8]) -> Result<Option<(u16, Cow<'_, str>)>, WsError> {
     let (code, reason) = match payload {
         [] => return Ok(None),
         [_] => return Err(WsError::protocol("close frame payload cannot be 1 byte")),

@@ -11,7 +11,7 @@ const SYNC_TAIL: [u8; 4] = [0x00, 0x00, 0xff, 0xff];
 /// Appended to each received message: the omitted sync tail, then an empty final block, so that truncation is detected.
 const FINAL_TAIL: [u8; 9] = [0x00, 0x00, 0xff, 0xff, 0x01, 0x00, 0x00, 0xff, 0xff];
 /// Minimum spare output capacity for each inflate or deflate call.
-const MIN_ROOM_BYTES: usize = 4 * 1024;
+const MIN_SPARE_BYTES: usize = 4 * 1024;
 
 thread_local! {
     // The state is large (about 300 KiB to deflate, 40 KiB to inflate) and is reset between messages, so all connections of a
@@ -38,7 +38,7 @@ pub fn deflate(plain: &[u8], deflated: &mut Vec<u8>) -> Option<()> {
         if deflated.len() < deflated.capacity() {
             break;
         }
-        deflated.reserve(MIN_ROOM_BYTES);
+        deflated.reserve(MIN_SPARE_BYTES);
     }
     state.reset();
     SPARE_DEFLATER.set(Some(state));
@@ -79,7 +79,7 @@ impl Inflater {
         };
         let mut part = part;
         while !self.ended {
-            plain.reserve(MIN_ROOM_BYTES);
+            plain.reserve(MIN_SPARE_BYTES);
             let (used_before, len_before) = (self.state.total_in(), plain.len());
             let outcome = self
                 .state
@@ -95,8 +95,8 @@ impl Inflater {
                 });
             }
             self.ended = outcome == Status::StreamEnd;
-            let has_room = plain.len() < plain.capacity();
-            if has_room && (part.is_empty() || outcome == Status::BufError) {
+            let has_capacity = plain.len() < plain.capacity();
+            if has_capacity && (part.is_empty() || outcome == Status::BufError) {
                 break;
             }
         }

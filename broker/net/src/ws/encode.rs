@@ -47,7 +47,7 @@ impl Encoder {
 
     /// Writes one deflated message, fragmented for browsers that support it.
     fn write_deflated(&self, deflated: &[u8], wire: &mut Vec<u8>) {
-        let in_fragments = self.options.browser && !self.options.whole_deflated;
+        let in_fragments = self.options.browser && !self.options.unfragmented_deflate;
         let limit = if in_fragments {
             MAX_BROWSER_FRAME_BYTES
         } else {

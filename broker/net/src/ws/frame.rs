@@ -22,7 +22,7 @@ pub mod opcode {
 
 /// Payload length and masking key from a frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Extent {
+pub struct LengthAndMask {
     pub payload_bytes: u64,
     pub mask: Option<[u8; 4]>,
 }
@@ -38,14 +38,14 @@ pub fn header_bytes(second: u8) -> usize {
 }
 
 /// Reads a header of exactly [`header_bytes`] bytes.
-pub fn extent(header: &[u8]) -> Extent {
+pub fn length_and_mask(header: &[u8]) -> LengthAndMask {
     let masked = header[1] & MASKED != 0;
     let (length, mask) = header[2..].split_at(header.len() - 2 - if masked { 4 } else { 0 });
     let payload_bytes = match length {
         [] => u64::from(header[1] & 0x7f),
         bytes => bytes.iter().fold(0, |len, &byte| len << 8 | u64::from(byte)),
     };
-    Extent {
+    LengthAndMask {
         payload_bytes,
         mask: mask.try_into().ok(),
     }

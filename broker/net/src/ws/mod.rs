@@ -56,7 +56,7 @@ pub struct WsOptions {
     /// The peer is a browser, which does better with small frames.
     pub browser: bool,
     /// The peer cannot read deflated messages in several frames (Safari).
-    pub whole_deflated: bool,
+    pub unfragmented_deflate: bool,
     /// Maximum size of an inflated message; 0 means unlimited.
     pub max_inflated_bytes: usize,
 }

@@ -24,11 +24,11 @@ use tokio_rustls::client::TlsStream;
 pub const GREETING: &[u8] = b"INFO {}\r\n";
 pub const THROTTLED: &[u8] = b"-ERR 'slow down'\r\n";
 
-pub struct Greets {
+pub struct TestGreeter {
     failures: mpsc::Sender<HandshakeError>,
 }
 
-impl Greeter for Greets {
+impl Greeter for TestGreeter {
     type State = &'static str;
 
     fn greet(&self, _peer: SocketAddr, _local: SocketAddr) -> (Bytes, &'static str) {
@@ -43,7 +43,7 @@ impl Greeter for Greets {
         // `HandshakeError` is not `Clone`; its variant and message are enough.
         let copy = match &failure.error {
             HandshakeError::Timeout { stage } => HandshakeError::Timeout { stage },
-            HandshakeError::Gone { stage } => HandshakeError::Gone { stage },
+            HandshakeError::Aborted { stage } => HandshakeError::Aborted { stage },
             HandshakeError::NotPinned => HandshakeError::NotPinned,
             HandshakeError::Throttled => HandshakeError::Throttled,
             HandshakeError::Upgrade(refusal) => HandshakeError::Upgrade(refusal.clone()),
@@ -80,7 +80,7 @@ impl Server {
         let shutdown = async move {
             let _ = stopped.await;
         };
-        let greeter = Arc::new(Greets {
+        let greeter = Arc::new(TestGreeter {
             failures: failures_tx,
         });
         let ended = tokio::spawn(listener.run(security.clone(), greeter, sink, shutdown));

@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use crate::args::Client;
-use crate::{Server, desk, print, tame};
+use crate::{Server, admin_request, escape, print};
 
 /// Added to `--timeout`: the server waits for elections, and one chunk can hold a thousand streams.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -84,7 +84,8 @@ impl Server {
         );
         let (mut interrupt, mut terminate) =
             (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        let mut partial = Partial::create(&args.file).with_context(|| format!("cannot create {path}"))?;
+        let mut partial =
+            PartialArchive::create(&args.file).with_context(|| format!("cannot create {path}"))?;
         let (summary, response) = tokio::select! {
             downloaded = self.while_connected(self.download(&mut partial.file, args.skip_unavailable)) => downloaded?,
             _ = interrupt.recv() => bail!("interrupted"),
@@ -102,7 +103,7 @@ impl Server {
         let request =
             json!({"deliver_subject": inbox, "skip_unavailable": skip_unavailable, "window_size": 2 << 20});
         let response = self
-            .step("$JS.API.BACKUP.CREATE", request.to_string().into())
+            .transfer_request("$JS.API.BACKUP.CREATE", request.to_string().into())
             .await?;
         let (mut verifier, mut progress) = (Verifier::default(), Progress::new("Backing up", "messages"));
         loop {
@@ -115,7 +116,7 @@ impl Server {
                 ensure!(
                     status.is_success(),
                     "{}",
-                    tame::text(&chunk.description.unwrap_or_default())
+                    escape::text(&chunk.description.unwrap_or_default())
                 );
                 return Ok((summary(&verifier, file.metadata()?.len())?, response));
             }
@@ -139,20 +140,22 @@ impl Server {
     }
 
     async fn upload(&self, mut file: File) -> Result<Value> {
-        let accepted = self.step("$JS.API.BACKUP.RESTORE", Vec::new()).await?;
+        let accepted = self
+            .transfer_request("$JS.API.BACKUP.RESTORE", Vec::new())
+            .await?;
         let subject = accepted["deliver_subject"].as_str().context("invalid response")?;
         let chunk_bytes = CHUNK_BYTES.min(self.client.server_info().max_payload);
         let (mut progress, mut done, total) =
             (Progress::new("Restoring", "bytes"), 0, file.metadata()?.len());
         while let Some(chunk) = read_chunk(&mut file, chunk_bytes)? {
             done += chunk.len() as u64;
-            self.step(subject, chunk).await?;
+            self.transfer_request(subject, chunk).await?;
             progress.show((done, total));
         }
-        self.step(subject, Vec::new()).await
+        self.transfer_request(subject, Vec::new()).await
     }
 
-    async fn step(&self, subject: &str, payload: Vec<u8>) -> Result<Value> {
+    async fn transfer_request(&self, subject: &str, payload: Vec<u8>) -> Result<Value> {
         let request = Request::new()
             .payload(payload.into())
             .timeout(Some(self.timeout + STEP_TIMEOUT));
@@ -171,7 +174,7 @@ impl Server {
         }
         let response: Value = serde_json::from_slice(&response.payload)?;
         match response["error"]["description"].as_str() {
-            Some(problem) => bail!("{}", tame::text(problem)),
+            Some(problem) => bail!("{}", escape::text(problem)),
             None => Ok(response),
         }
     }
@@ -221,11 +224,11 @@ fn summary(verifier: &Verifier, archive_bytes: u64) -> Result<Value> {
 fn report(as_json: bool, verb: &str, mut summary: Value, response: &Value) -> Result<()> {
     let warnings = response["warnings"].as_array().cloned().unwrap_or_default();
     for warning in &warnings {
-        eprintln!("warning: {}", tame::cell(warning));
+        eprintln!("warning: {}", escape::cell(warning));
     }
     summary["warnings"] = warnings.into();
     if as_json {
-        return desk::print_json(&summary);
+        return admin_request::print_json(&summary);
     }
     print::pairs(&[
         (
@@ -243,12 +246,12 @@ fn report(as_json: bool, verb: &str, mut summary: Value, response: &Value) -> Re
 }
 
 /// A temporary file that is renamed to the archive's name once complete, and deleted otherwise.
-struct Partial {
+struct PartialArchive {
     path: PathBuf,
     file: File,
 }
 
-impl Partial {
+impl PartialArchive {
     fn create(archive: &Path) -> std::io::Result<Self> {
         let mut path = std::path::absolute(archive)?.into_os_string();
         path.push(format!(
@@ -275,7 +278,7 @@ impl Partial {
     }
 }
 
-impl Drop for Partial {
+impl Drop for PartialArchive {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
     }

@@ -9,18 +9,18 @@ use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
 use super::args::{Cluster, ClusterVerb};
-use super::status::{Group, NAMES, Node, Replica, Status, add_states, gather, shared_names};
+use super::status::{Group, METADATA_GROUP, Node, Replica, Status, add_states, merge_status, shared_names};
 use super::{Server, print};
 
 /// Timeout for each further node's response once the first has arrived.
-const SILENCE: Duration = Duration::from_secs(1);
+const NEXT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
     pub(super) async fn cluster(&self, command: Cluster) -> Result<()> {
         match command.verb {
-            ClusterVerb::Add { node } => self.order("ADD", json!({ "node": node })).await,
+            ClusterVerb::Add { node } => self.node_command("ADD", json!({ "node": node })).await,
             ClusterVerb::Drain { node, no_wait } => {
-                self.order("DRAIN", json!({ "node": node })).await?;
+                self.node_command("DRAIN", json!({ "node": node })).await?;
                 match no_wait {
                     true => Ok(()),
                     false => self.await_node(&node, &["drained"]).await,
@@ -32,8 +32,8 @@ impl Server {
                 accept_loss,
                 no_wait,
             } => {
-                let order = json!({ "node": node, "force": force, "accept_loss": accept_loss });
-                self.order("REMOVE", order).await?;
+                let request = json!({ "node": node, "force": force, "accept_loss": accept_loss });
+                self.node_command("REMOVE", request).await?;
                 match no_wait || force {
                     true => Ok(()),
                     false => self.await_node(&node, &[]).await,
@@ -43,11 +43,11 @@ impl Server {
             // Handled earlier, without a server connection.
             ClusterVerb::Recover { .. } => Ok(()),
             ClusterVerb::Status => {
-                let servers = self.ask_all("$SYS.REQ.SERVER.PING").await?;
-                let groups = self.ask_all("$SYS.REQ.SERVER.PING.RAFTZ").await?;
-                let mut status = gather(&servers, &groups);
+                let servers = self.request_all_nodes("$SYS.REQ.SERVER.PING").await?;
+                let groups = self.request_all_nodes("$SYS.REQ.SERVER.PING.RAFTZ").await?;
+                let mut status = merge_status(&servers, &groups);
                 // Node states come from the metadata group, so this request fails without a quorum.
-                if let Ok(list) = self.ask_nodes("LIST", &json!({})).await {
+                if let Ok(list) = self.node_request("LIST", &json!({})).await {
                     add_states(&mut status, list["nodes"].as_array().map_or(&[], Vec::as_slice));
                     status.replication = list["replication"].clone();
                 }
@@ -60,27 +60,30 @@ impl Server {
     }
 
     /// Collects the responses of all nodes to a request. Stops at the node count that the responses report, or on timeout.
-    pub(super) async fn ask_all(&self, subject: &str) -> Result<Vec<Value>> {
+    pub(super) async fn request_all_nodes(&self, subject: &str) -> Result<Vec<Value>> {
         let client = &self.client;
         let inbox = client.new_inbox();
-        let mut answers = client.subscribe(inbox.clone()).await?;
+        let mut responses = client.subscribe(inbox.clone()).await?;
         client
             .publish_with_reply(subject.to_owned(), inbox, "".into())
             .await?;
         let mut all: Vec<Value> = Vec::new();
-        let mut patience = self.timeout;
-        while let Ok(Some(answer)) = tokio::time::timeout(patience, answers.next()).await {
-            if answer.status == Some(StatusCode::NO_RESPONDERS) {
+        let mut timeout = self.timeout;
+        while let Ok(Some(response)) = tokio::time::timeout(timeout, responses.next()).await {
+            if response.status == Some(StatusCode::NO_RESPONDERS) {
                 bail!("no response: this command requires a system account user (--user, --password)");
             }
-            all.push(serde_json::from_slice(&answer.payload)?);
-            let there = all
+            all.push(serde_json::from_slice(&response.payload)?);
+            let active_servers = all
                 .iter()
-                .filter_map(|answer| answer["statsz"]["active_servers"].as_u64());
-            if there.max().is_some_and(|there| all.len() as u64 >= there) {
+                .filter_map(|response| response["statsz"]["active_servers"].as_u64());
+            if active_servers
+                .max()
+                .is_some_and(|active_servers| all.len() as u64 >= active_servers)
+            {
                 break;
             }
-            patience = SILENCE;
+            timeout = NEXT_RESPONSE_TIMEOUT;
         }
         match all.is_empty() {
             true => bail!("no server responded to {subject}"),
@@ -91,12 +94,12 @@ impl Server {
 
 fn show(status: &Status) -> Result<()> {
     let mut out = std::io::stdout().lock();
-    let nobody = || "none".to_owned();
+    let none = || "none".to_owned();
     writeln!(out, "Cluster {}", status.cluster)?;
     writeln!(
         out,
         "Metadata leader: {}",
-        status.leader.clone().unwrap_or_else(nobody)
+        status.leader.clone().unwrap_or_else(none)
     )?;
     writeln!(out)?;
     let has_zones = status.nodes.iter().any(|node| node.zone.is_some());
@@ -117,7 +120,7 @@ fn show(status: &Status) -> Result<()> {
             node.level.to_string(),
             node.id.clone(),
         ];
-        row.extend(has_zones.then(|| node.zone.clone().unwrap_or_else(nobody)));
+        row.extend(has_zones.then(|| node.zone.clone().unwrap_or_else(none)));
         row
     };
     let mut titles = vec![
@@ -135,10 +138,10 @@ fn show(status: &Status) -> Result<()> {
     let group = |group: &Group| {
         vec![
             match &*group.name {
-                NAMES => "names".to_owned(),
+                METADATA_GROUP => "names".to_owned(),
                 name => name.to_owned(),
             },
-            group.leader.clone().unwrap_or_else(nobody),
+            group.leader.clone().unwrap_or_else(none),
             group.term.to_string(),
             group.committed.to_string(),
             group.streams.to_string(),

@@ -40,7 +40,7 @@ pub struct Failure {
 
 impl Exit {
     /// The exit code for a failure to bind a socket.
-    pub fn of_bind(error: &io::Error) -> Self {
+    pub fn from_bind_error(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::AddrInUse => Self::Unavailable,
             io::ErrorKind::PermissionDenied => Self::NoPermission,
@@ -53,7 +53,7 @@ impl Exit {
 
 /// Terminates the process without running exit handlers, which would destroy RocksDB's static objects while its threads still
 /// use them. The data on disk is consistent at any moment.
-pub fn at_once(exit: Exit) -> ! {
+pub fn terminate_now(exit: Exit) -> ! {
     // SAFETY: `_exit` takes no pointers and does not return.
     unsafe { libc::_exit(exit as i32) }
 }
@@ -93,7 +93,7 @@ mod tests {
             (io::ErrorKind::AddrNotAvailable, 78),
             (io::ErrorKind::OutOfMemory, 71),
         ] {
-            assert_eq!(Exit::of_bind(&kind.into()) as u8, code);
+            assert_eq!(Exit::from_bind_error(&kind.into()) as u8, code);
         }
     }
 }

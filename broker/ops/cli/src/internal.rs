@@ -23,13 +23,13 @@ impl Server {
             Removal::Purge => "purge",
         };
         let escape = format!("`mainstem stream {verb} --allow-internal` skips this check");
-        let kind = match StreamKind::of_reserved_name(stream) {
+        let kind = match StreamKind::from_reserved_name(stream) {
             Some(kind) => kind,
             None => {
                 let has_topic_key = self.has_topic_key(stream).await.with_context(|| {
                     format!("cannot check whether stream {stream} is a partition of a topic ({escape})")
                 })?;
-                StreamKind::of(stream, has_topic_key)
+                StreamKind::classify(stream, has_topic_key)
             }
         };
         match objection(stream, kind, removal) {

@@ -4,9 +4,9 @@ use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::admin_request::print_json;
 use super::args::Client;
-use super::desk::print_json;
-use super::{Server, print, tame};
+use super::{Server, escape, print};
 
 #[derive(Debug, Args)]
 pub struct Kafka {
@@ -29,24 +29,24 @@ pub enum Verb {
 
 impl Server {
     pub(super) async fn kafka(&self, Verb::Groups { group, account }: Verb) -> Result<()> {
-        let question = json!({"group": group, "account": account});
-        let answers = self
-            .ask_desk(("$JS.API.KAFKA.", "GROUPS"), &question, None)
+        let request = json!({"group": group, "account": account});
+        let responses = self
+            .admin_request(("$JS.API.KAFKA.", "GROUPS"), &request, None)
             .await?;
-        let groups: Vec<&Value> = answers
+        let groups: Vec<&Value> = responses
             .iter()
-            .flat_map(|answer| items(&answer["data"]["groups"]))
+            .flat_map(|response| items(&response["data"]["groups"]))
             .collect();
-        let left_out: u64 = answers
+        let left_out: u64 = responses
             .iter()
-            .filter_map(|answer| answer["data"]["left_out"].as_u64())
+            .filter_map(|response| response["data"]["left_out"].as_u64())
             .sum();
-        let is_whole = left_out == 0
-            && answers
+        let is_complete = left_out == 0
+            && responses
                 .iter()
-                .all(|answer| answer["nodes"].as_u64() <= Some(answers.len() as u64));
+                .all(|response| response["nodes"].as_u64() <= Some(responses.len() as u64));
         match &group {
-            Some(group) if groups.is_empty() => ensure!(!is_whole, "consumer group {group:?} not found"),
+            Some(group) if groups.is_empty() => ensure!(!is_complete, "consumer group {group:?} not found"),
             _ if self.as_json => print_json(&json!(groups))?,
             Some(_) => {
                 let partitions = groups.iter().flat_map(|group| items(&group["partitions"]));
@@ -62,7 +62,7 @@ impl Server {
             "response truncated, {left_out} groups omitted: use kafka-consumer-groups.sh to list all"
         );
         ensure!(
-            is_whole,
+            is_complete,
             "some nodes did not respond in time: groups may be missing"
         );
         Ok(())
@@ -77,7 +77,7 @@ pub(super) fn table<'a>(titles: &[&str], rows: impl Iterator<Item = &'a Value>) 
     let row = |row: &Value| {
         titles
             .iter()
-            .map(|title| tame::cell(&row[title.to_lowercase()]))
+            .map(|title| escape::cell(&row[title.to_lowercase()]))
             .collect()
     };
     print::table(&mut std::io::stdout().lock(), titles, rows.map(row).collect())

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::args::{Kv, KvVerb, Storage};
 use super::internal::Removal;
-use super::{Server, confirm, print, tame};
+use super::{Server, confirm, escape, print};
 
 /// Name prefix of the streams that back key-value buckets.
 const PREFIX: &str = "KV_";
@@ -46,7 +46,7 @@ impl Server {
                     ..Config::default()
                 };
                 self.context.create_key_value(config).await?;
-                self.say_done(&json!({"bucket": bucket}), &format!("created {bucket}"))
+                self.report_success(&json!({"bucket": bucket}), &format!("created {bucket}"))
             }
             KvVerb::Get {
                 bucket,
@@ -62,11 +62,11 @@ impl Server {
             } => self.put(&bucket, &key, value, create, revision).await,
             KvVerb::Del { bucket, key } => {
                 self.bucket(&bucket).await?.delete(&key).await?;
-                self.say_done(&json!({"bucket": bucket, "key": key}), &format!("deleted {key}"))
+                self.report_success(&json!({"bucket": bucket, "key": key}), &format!("deleted {key}"))
             }
             KvVerb::Purge { bucket, key } => {
                 self.bucket(&bucket).await?.purge(&key).await?;
-                self.say_done(&json!({"bucket": bucket, "key": key}), &format!("purged {key}"))
+                self.report_success(&json!({"bucket": bucket, "key": key}), &format!("purged {key}"))
             }
             KvVerb::Watch {
                 bucket,
@@ -84,7 +84,7 @@ impl Server {
                     .await?;
                 confirm(force, &format!("Delete bucket {bucket} and all its keys"))?;
                 self.context.delete_key_value(&bucket).await?;
-                self.say_done(&json!({"bucket": bucket}), &format!("deleted {bucket}"))
+                self.report_success(&json!({"bucket": bucket}), &format!("deleted {bucket}"))
             }
         }
     }
@@ -116,7 +116,7 @@ impl Server {
         }
         let mut out = std::io::stdout().lock();
         for line in lines {
-            writeln!(out, "{}", tame::text(line.as_ref()))?;
+            writeln!(out, "{}", escape::text(line.as_ref()))?;
         }
         Ok(())
     }
@@ -135,7 +135,7 @@ impl Server {
         }
         let mut out = std::io::stdout().lock();
         if out.is_terminal() {
-            out.write_all(tame::lines(&String::from_utf8_lossy(&entry.value)).as_bytes())?;
+            out.write_all(escape::lines(&String::from_utf8_lossy(&entry.value)).as_bytes())?;
         } else {
             out.write_all(&entry.value)?;
         }

@@ -3,12 +3,13 @@
 //!
 //! The broker shares the exit codes in [`exit`].
 
+mod admin_request;
 pub mod amqp;
 pub mod args;
 pub mod backup;
 mod bridge;
 mod cluster;
-mod desk;
+mod escape;
 pub mod exit;
 pub mod import;
 mod internal;
@@ -23,7 +24,6 @@ pub mod pubsub;
 mod recover;
 mod status;
 mod stream;
-mod tame;
 pub mod topic;
 
 use std::io::{IsTerminal as _, Write as _};
@@ -36,7 +36,7 @@ use async_nats::{ConnectOptions, Event, ServerAddr};
 use mainstem_text::{secret, text, units, url};
 use serde_json::Value;
 
-use amqp::args::{Definitions, Exchange, Policy, Queue, Reach};
+use amqp::args::{AccountArgs, Definitions, Exchange, Policy, Queue};
 use args::{Bridge, BridgeVerb, Client, Cluster, ClusterVerb, Kv, Stream};
 use backup::{Backup, Restore};
 use exit::{Exit, Failure};
@@ -69,16 +69,19 @@ pub enum Command {
 }
 
 /// Writes the forced recovery marker into a node's data directory.
-pub type OrderRecovery = fn(&Path) -> std::io::Result<()>;
+pub type RequestRecovery = fn(&Path) -> std::io::Result<()>;
 
 /// Runs a subcommand. The exit code is 0 on success, 69 if the server is unreachable, and otherwise 1.
-pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Failure> {
+pub fn run(command: Command, request_recovery: RequestRecovery) -> Result<Exit, Failure> {
     if let Command::Cluster(Cluster {
-        verb: ClusterVerb::Recover { folder, force },
+        verb: ClusterVerb::Recover {
+            folder: directory,
+            force,
+        },
         ..
     }) = &command
     {
-        return recover::order(folder, *force, order_recovery);
+        return recover::schedule(directory, *force, request_recovery);
     }
     if let Command::Bridge(Bridge {
         verb: BridgeVerb::Convert { files },
@@ -105,19 +108,19 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
         | Command::Cluster(Cluster { client, .. })
         | Command::Mqtt(Mqtt { client, .. })
         | Command::Queue(Queue {
-            reach: Reach { client, .. },
+            target: AccountArgs { client, .. },
             ..
         })
         | Command::Exchange(Exchange {
-            reach: Reach { client, .. },
+            target: AccountArgs { client, .. },
             ..
         })
         | Command::Policy(Policy {
-            reach: Reach { client, .. },
+            target: AccountArgs { client, .. },
             ..
         })
         | Command::Definitions(Definitions {
-            reach: Reach { client, .. },
+            target: AccountArgs { client, .. },
             ..
         })
         | Command::Kafka(Kafka { client, .. })
@@ -131,7 +134,7 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
         let server = connect(client)
             .await
             .map_err(|error| Failure::new(Exit::Unavailable, describe(&error)))?;
-        let done = match command {
+        let result = match command {
             Command::Stream(stream) => server.stream(stream).await,
             Command::Kv(kv) => server.kv(kv).await,
             Command::Cluster(cluster) => server.cluster(cluster).await,
@@ -149,7 +152,7 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
             Command::Restore(args) => server.unless_refused(server.restore(args)).await,
             Command::Bridge(_) => server.list_bridges().await,
         };
-        match done {
+        match result {
             Ok(()) => Ok(Exit::Ok),
             Err(error) if is_broken_pipe(&error) => Ok(Exit::Ok),
             Err(error) => Err(Failure::new(Exit::General, describe(&error))),
@@ -269,7 +272,7 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
 
 impl Server {
     /// Sends a JetStream API request. `subject` excludes the API prefix.
-    async fn ask(&self, subject: &str, request: &Value) -> Result<Value> {
+    async fn api_request(&self, subject: &str, request: &Value) -> Result<Value> {
         api_result(self.context.request(subject.to_owned(), request).await?)
     }
 }
@@ -291,15 +294,15 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 }
 
 /// Prompts for confirmation of a destructive action, unless `forced`. Fails if standard input is not a terminal.
-fn confirm(forced: bool, what: &str) -> Result<()> {
+fn confirm(forced: bool, prompt: &str) -> Result<()> {
     if forced {
         return Ok(());
     }
     if !std::io::stdin().is_terminal() {
-        bail!("{what} needs --force");
+        bail!("{prompt} needs --force");
     }
     let mut errors = std::io::stderr().lock();
-    write!(errors, "{}? (y/N) ", tame::text(what))?;
+    write!(errors, "{}? (y/N) ", escape::text(prompt))?;
     errors.flush()?;
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
@@ -317,7 +320,7 @@ fn describe(error: &anyhow::Error) -> String {
             text = format!("{text}: {cause}");
         }
     }
-    tame::lines(&text)
+    escape::lines(&text)
 }
 
 #[cfg(test)]

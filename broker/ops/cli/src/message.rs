@@ -20,7 +20,7 @@ pub type Header = (Vec<u8>, Option<Vec<u8>>);
 /// A message of a stream or a queue.
 #[derive(Deserialize)]
 #[serde(try_from = "RawMessage")]
-pub struct Stored {
+pub struct StoredMessage {
     pub seq: u64,
     pub time: String,
     pub subject: String,
@@ -28,7 +28,7 @@ pub struct Stored {
     pub payload: Vec<u8>,
 }
 
-impl TryFrom<RawMessage> for Stored {
+impl TryFrom<RawMessage> for StoredMessage {
     type Error = base64::DecodeError;
 
     fn try_from(raw: RawMessage) -> Result<Self, Self::Error> {
@@ -44,18 +44,18 @@ impl TryFrom<RawMessage> for Stored {
 
 /// A message from a consumer.
 pub struct Delivery {
-    pub message: Stored,
+    pub message: StoredMessage,
     pub redelivered: bool,
     /// The consumer has no further message.
     pub is_last: bool,
 }
 
 impl Delivery {
-    pub fn of(message: &Message) -> Result<Self> {
+    pub fn from_message(message: &Message) -> Result<Self> {
         // anyhow does not accept the library's error type.
         let info = message.info().map_err(|error| anyhow!("{error}"))?;
         Ok(Self {
-            message: Stored {
+            message: StoredMessage {
                 seq: info.stream_sequence,
                 time: info.published.to_string(),
                 subject: message.subject.to_string(),
@@ -70,7 +70,12 @@ impl Delivery {
 
 impl Server {
     /// The first message from `seq` on that matches `filter`, read without a consumer.
-    pub(crate) async fn next_stored(&self, stream: &str, filter: &str, seq: u64) -> Result<Option<Stored>> {
+    pub(crate) async fn next_stored(
+        &self,
+        stream: &str,
+        filter: &str,
+        seq: u64,
+    ) -> Result<Option<StoredMessage>> {
         let request = json!({"seq": seq, "next_by_subj": filter});
         let response: Value = self
             .context

@@ -8,63 +8,63 @@ use serde_json::{Value, json};
 use super::{Server, print};
 
 /// Interval between progress requests.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval for repeating an unchanged progress message.
-const AGAIN: Duration = Duration::from_secs(10);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Fail after a node's replicas have had no destination for this long. The wait allows for another node that is only restarting.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Prints rate-limited progress messages while waiting for a node operation.
-struct Said {
+struct ProgressReporter {
     last: String,
-    at: Instant,
+    printed_at: Instant,
     stuck_since: Option<Instant>,
 }
 
-impl Said {
+impl ProgressReporter {
     fn new() -> Self {
         Self {
             last: String::new(),
-            at: Instant::now(),
+            printed_at: Instant::now(),
             stuck_since: None,
         }
     }
 
     /// Prints the message if it differs from the last one, or if `REPEAT_INTERVAL` has passed.
-    fn now(&mut self, text: String) {
-        if text != self.last || self.at.elapsed() >= AGAIN {
+    fn report(&mut self, text: String) {
+        if text != self.last || self.printed_at.elapsed() >= REPEAT_INTERVAL {
             eprintln!("{text}");
             self.last = text;
-            self.at = Instant::now();
+            self.printed_at = Instant::now();
         }
     }
 
     /// Prints the message only if nothing was printed for `REPEAT_INTERVAL`.
-    fn again(&mut self, text: String) {
-        if self.at.elapsed() >= AGAIN {
-            self.now(text);
+    fn report_if_idle(&mut self, text: String) {
+        if self.printed_at.elapsed() >= REPEAT_INTERVAL {
+            self.report(text);
         }
     }
 
-    fn is_stuck_for_long(&mut self, is_stuck: bool) -> bool {
+    fn is_stuck_past_timeout(&mut self, is_stuck: bool) -> bool {
         if !is_stuck {
             self.stuck_since = None;
             return false;
         }
-        self.stuck_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE
+        self.stuck_since.get_or_insert_with(Instant::now).elapsed() >= STUCK_TIMEOUT
     }
 }
 
 /// Describes how many replicas remain on a node, and which ones no other node can host.
-fn how_far(node: &str, known: &Value) -> String {
-    let (state, left) = (print::text(&known["state"]), &known["replicas"]);
+fn describe_progress(node: &str, member: &Value) -> String {
+    let (state, left) = (print::text(&member["state"]), &member["replicas"]);
     let left = format!("{node} is {state}: {left} replicas are left");
-    match known["stuck"].is_array() {
+    match member["stuck"].is_array() {
         true => format!(
             "{left}, and no other node can host the replicas of {}: add a node",
-            print::list(&known["stuck"])
+            print::list(&member["stuck"])
         ),
         false => left,
     }
@@ -72,48 +72,51 @@ fn how_far(node: &str, known: &Value) -> String {
 
 impl Server {
     /// Sends a node command, such as `DRAIN`, and discards the response.
-    pub(super) async fn order(&self, verb: &str, order: Value) -> Result<()> {
-        self.ask_nodes(verb, &order).await.map(drop)
+    pub(super) async fn node_command(&self, verb: &str, request: Value) -> Result<()> {
+        self.node_request(verb, &request).await.map(drop)
     }
 
     /// Lists all nodes with their membership states.
     pub(super) async fn nodes(&self) -> Result<Vec<Value>> {
-        let answer = self.ask_nodes("LIST", &json!({})).await?;
-        Ok(answer["nodes"].as_array().cloned().unwrap_or_default())
+        let response = self.node_request("LIST", &json!({})).await?;
+        Ok(response["nodes"].as_array().cloned().unwrap_or_default())
     }
 
     /// Waits until the node is in one of `states` or, if `states` is empty, has left the cluster. Prints progress meanwhile.
     /// Fails if its replicas have no destination for `STUCK_TIMEOUT`.
     pub(super) async fn await_node(&self, node: &str, states: &[&str]) -> Result<()> {
-        let mut said = Said::new();
+        let mut reporter = ProgressReporter::new();
         loop {
             // The departing node may be the metadata leader. A new leader responds shortly, so keep polling after errors.
             match self.nodes().await {
-                Err(error) => said.again(format!("cannot get the progress of {node}: {error}")),
+                Err(error) => reporter.report_if_idle(format!("cannot get the progress of {node}: {error}")),
                 Ok(nodes) => {
-                    let is_it = |known: &&Value| known["name"] == node || known["id"] == node;
-                    let known = nodes.iter().filter(is_it).find(|known| known["state"] != "gone");
-                    let Some(known) = known else {
+                    let is_target = |member: &&Value| member["name"] == node || member["id"] == node;
+                    let member = nodes
+                        .iter()
+                        .filter(is_target)
+                        .find(|member| member["state"] != "gone");
+                    let Some(member) = member else {
                         match states.is_empty() {
                             true => return Ok(()),
                             false => bail!("{node} is no longer a cluster member"),
                         }
                     };
-                    let state = print::text(&known["state"]);
+                    let state = print::text(&member["state"]);
                     if states.contains(&&*state) {
                         return Ok(());
                     }
                     if state == "active" {
                         bail!("{node} was returned to service");
                     }
-                    let left = how_far(node, known);
-                    if said.is_stuck_for_long(known["stuck"].is_array()) {
+                    let left = describe_progress(node, member);
+                    if reporter.is_stuck_past_timeout(member["stuck"].is_array()) {
                         bail!("{left}; the operation resumes automatically when one joins");
                     }
-                    said.now(left);
+                    reporter.report(left);
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -121,32 +124,32 @@ impl Server {
     pub(super) async fn rebalance(&self) -> Result<()> {
         let mut moved = 0;
         loop {
-            let evened = self.ask_nodes("REBALANCE", &json!({})).await?;
-            if let Some(group) = evened["began"].as_u64() {
+            let response = self.node_request("REBALANCE", &json!({})).await?;
+            if let Some(group) = response["began"].as_u64() {
                 moved += 1;
                 eprintln!("moving group {group}");
-            } else if evened["moving"] == 0 {
+            } else if response["moving"] == 0 {
                 eprintln!("{moved} groups were moved");
                 return Ok(());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    pub(super) async fn ask_nodes(&self, verb: &str, body: &Value) -> Result<Value> {
+    pub(super) async fn node_request(&self, verb: &str, body: &Value) -> Result<Value> {
         let subject = format!("$JS.API.NODE.{verb}");
-        let asked = self.client.request(subject, body.to_string().into());
-        let answer = match tokio::time::timeout(self.timeout, asked).await {
-            Ok(Ok(answer)) => answer,
+        let pending = self.client.request(subject, body.to_string().into());
+        let response = match tokio::time::timeout(self.timeout, pending).await {
+            Ok(Ok(response)) => response,
             Ok(Err(error)) => {
                 bail!("{error}: this command requires a system account user (--user, --password)")
             }
             Err(_) => bail!("request timed out after {:?} (--timeout)", self.timeout),
         };
-        let answer: Value = serde_json::from_slice(&answer.payload)?;
-        match answer["error"]["description"].as_str() {
+        let response: Value = serde_json::from_slice(&response.payload)?;
+        match response["error"]["description"].as_str() {
             Some(refused) => bail!("{refused}"),
-            None => Ok(answer),
+            None => Ok(response),
         }
     }
 }
@@ -156,12 +159,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_nowhere_to_go_is_named() {
-        let mut known = json!({"state": "draining", "replicas": 4});
-        assert_eq!(how_far("n2", &known), "n2 is draining: 4 replicas are left");
-        known["stuck"] = json!(["a of account A", "b of account A"]);
+    fn progress_lists_replicas_without_a_destination() {
+        let mut member = json!({"state": "draining", "replicas": 4});
         assert_eq!(
-            how_far("n2", &known),
+            describe_progress("n2", &member),
+            "n2 is draining: 4 replicas are left"
+        );
+        member["stuck"] = json!(["a of account A", "b of account A"]);
+        assert_eq!(
+            describe_progress("n2", &member),
             "n2 is draining: 4 replicas are left, and no other node can host the replicas of a of account A, b of account A: add a node"
         );
     }

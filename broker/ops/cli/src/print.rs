@@ -7,9 +7,9 @@ use anyhow::Result;
 use async_nats::jetstream::kv::{Entry, Operation};
 use serde_json::{Value, json};
 
-use crate::message::{Stored, put_headers, put_text_and_bytes};
-use crate::tame;
-pub use crate::tame::cell as text;
+use crate::escape;
+pub use crate::escape::cell as text;
+use crate::message::{StoredMessage, put_headers, put_text_and_bytes};
 
 /// Formats an array as a comma-separated list.
 pub fn list(value: &Value) -> String {
@@ -64,7 +64,7 @@ pub fn sequence(state: &Value, which: &str) -> String {
 }
 
 pub fn json(value: &Value) -> Result<()> {
-    let text = tame::json(&serde_json::to_string_pretty(value)?);
+    let text = escape::json(&serde_json::to_string_pretty(value)?);
     Ok(writeln!(std::io::stdout().lock(), "{text}")?)
 }
 
@@ -72,7 +72,7 @@ pub fn json(value: &Value) -> Result<()> {
 pub fn table(out: &mut impl Write, titles: &[&str], rows: Vec<Vec<String>>) -> Result<()> {
     let rows: Vec<Vec<String>> = rows
         .into_iter()
-        .map(|row| row.iter().map(|cell| tame::text(cell)).collect())
+        .map(|row| row.iter().map(|cell| escape::text(cell)).collect())
         .collect();
     let width = |at: usize| {
         let cells = rows
@@ -98,7 +98,7 @@ pub fn pairs(rows: &[(&str, String)]) -> Result<()> {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     let mut out = std::io::stdout().lock();
     for (name, value) in rows {
-        writeln!(out, "{name:width$}  {}", tame::text(value))?;
+        writeln!(out, "{name:width$}  {}", escape::text(value))?;
     }
     Ok(())
 }
@@ -106,9 +106,9 @@ pub fn pairs(rows: &[(&str, String)]) -> Result<()> {
 /// Prints one line: `fields` if `as_json` is set, otherwise `text`.
 pub fn line(as_json: bool, fields: &Value, text: &str) -> Result<()> {
     let line = if as_json {
-        tame::json(&fields.to_string())
+        escape::json(&fields.to_string())
     } else {
-        tame::text(text)
+        escape::text(text)
     };
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}")?;
@@ -116,8 +116,8 @@ pub fn line(as_json: bool, fields: &Value, text: &str) -> Result<()> {
 }
 
 /// Prints a stream message on one line.
-pub fn message(as_json: bool, message: &Stored) -> Result<()> {
-    let Stored { seq, subject, .. } = message;
+pub fn message(as_json: bool, message: &StoredMessage) -> Result<()> {
+    let StoredMessage { seq, subject, .. } = message;
     let mut fields = json!({"seq": seq, "time": message.time, "subject": subject, "headers": null});
     if !message.headers.is_empty() {
         put_headers(&mut fields, &message.headers);
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_read_well() {
+    fn sizes_durations_and_lists_are_formatted() {
         assert_eq!(bytes(&json!(512)), "512 B");
         assert_eq!(bytes(&json!(1536)), "1.5 KiB");
         assert_eq!(duration(&json!(90_000_000_000_u64)), "1m30s");

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::args::Client;
 use crate::message::{headers_of, put_bytes, put_headers};
-use crate::{Server, print, tame};
+use crate::{Server, escape, print};
 
 #[derive(Debug, Args)]
 pub struct Pub {
@@ -131,7 +131,7 @@ impl Server {
                 None => self.client.subscribe(subject.clone()).await?,
             };
             self.round_trip().await?;
-            eprintln!("subscribed to {}", tame::text(&subject));
+            eprintln!("subscribed to {}", escape::text(&subject));
             let mut disconnects = self.disconnects.clone();
             let mut left = count.unwrap_or(u64::MAX);
             while left > 0 {
@@ -157,7 +157,7 @@ impl Server {
         let mut refusal = self.refusal.clone();
         tokio::select! {
             biased;
-            Ok(text) = refusal.wait_for(|text| !text.is_empty()) => Err(anyhow!(tame::text(&text))),
+            Ok(text) = refusal.wait_for(|text| !text.is_empty()) => Err(anyhow!(escape::text(&text))),
             outcome = work => outcome,
         }
     }

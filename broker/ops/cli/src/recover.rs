@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::OrderRecovery;
+use crate::RequestRecovery;
 use crate::exit::{Exit, Failure};
 
 const WARNING: &str = "At its next start this node becomes a single-node cluster. Acknowledged writes that it lacks are lost, and unacknowledged
@@ -11,17 +11,24 @@ they may hold data that this node lacks. Recover the node that was running last.
 half of the nodes), do that instead.";
 
 /// Schedules recovery for the node's next start. Without `--force`, only prints the warning and fails.
-pub(super) fn order(folder: &Path, is_forced: bool, order_recovery: OrderRecovery) -> Result<Exit, Failure> {
-    if !folder.join("node").is_file() {
-        let what = format!("{} is not the data directory of a cluster node", folder.display());
-        return Err(Failure::new(Exit::NoInput, what));
+pub(super) fn schedule(
+    directory: &Path,
+    is_forced: bool,
+    request_recovery: RequestRecovery,
+) -> Result<Exit, Failure> {
+    if !directory.join("node").is_file() {
+        let message = format!(
+            "{} is not the data directory of a cluster node",
+            directory.display()
+        );
+        return Err(Failure::new(Exit::NoInput, message));
     }
     if !is_forced {
-        let what = format!("{WARNING}\nNothing was changed: use --force to proceed");
-        return Err(Failure::new(Exit::General, what));
+        let message = format!("{WARNING}\nNothing was changed: use --force to proceed");
+        return Err(Failure::new(Exit::General, message));
     }
-    order_recovery(folder)
-        .map_err(|error| Failure::new(Exit::IoError, format!("{}: {error}", folder.display())))?;
+    request_recovery(directory)
+        .map_err(|error| Failure::new(Exit::IoError, format!("{}: {error}", directory.display())))?;
     eprintln!("{WARNING}\nRecovery is scheduled: start the node now");
     Ok(Exit::Ok)
 }

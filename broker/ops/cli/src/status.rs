@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::print;
 
 /// Name of the metadata group in monitoring responses.
-pub(super) const NAMES: &str = "_meta_";
+pub(super) const METADATA_GROUP: &str = "_meta_";
 
 /// Cluster status, merged from the responses of all nodes.
 #[derive(Debug, Default, PartialEq, Serialize)]
@@ -67,27 +67,28 @@ pub(super) struct Replica {
 }
 
 /// Merges the nodes' server and Raft responses. Nodes are identified by ID, because names need not be unique.
-pub(super) fn gather(servers: &[Value], answers: &[Value]) -> Status {
-    let (mut nodes, names) = nodes_of(servers, answers);
-    let called = told_apart(&names, &shared_names(&nodes));
+pub(super) fn merge_status(servers: &[Value], responses: &[Value]) -> Status {
+    let (mut nodes, names) = nodes_of(servers, responses);
+    let display_names = disambiguate_names(&names, &shared_names(&nodes));
     let mut groups: BTreeMap<String, Group> = BTreeMap::new();
-    for (_, (name, seen)) in answers.iter().flat_map(groups_of) {
+    for (_, (name, view)) in responses.iter().flat_map(groups_of) {
         let group = groups.entry(name.clone()).or_default();
         group.name.clone_from(name);
-        let leads = seen["state"] == "LEADER";
+        let leads = view["state"] == "LEADER";
         // If several nodes claim leadership, trust the one with the highest term.
-        if group.replicas.is_empty() || (leads && number(&seen["term"]) >= group.term) {
-            describe(group, seen, &called, leads);
+        if group.replicas.is_empty() || (leads && number(&view["term"]) >= group.term) {
+            update_group(group, view, &display_names, leads);
         }
     }
     for node in &mut nodes {
-        let leads = |group: &&Group| group.leader.is_some() && group.leader.as_ref() == called.get(&node.id);
+        let leads =
+            |group: &&Group| group.leader.is_some() && group.leader.as_ref() == display_names.get(&node.id);
         node.groups_led = groups.values().filter(leads).count();
     }
     let cluster = servers
         .first()
-        .map(|answer| print::text(&answer["server"]["cluster"]));
-    let names = groups.remove(NAMES);
+        .map(|response| print::text(&response["server"]["cluster"]));
+    let names = groups.remove(METADATA_GROUP);
     let leader = names.as_ref().and_then(|names| names.leader.clone());
     Status {
         cluster: cluster.unwrap_or_default(),
@@ -99,35 +100,35 @@ pub(super) fn gather(servers: &[Value], answers: &[Value]) -> Status {
 }
 
 /// Returns all nodes, and a map from Raft node ID to name.
-fn nodes_of(servers: &[Value], answers: &[Value]) -> (Vec<Node>, BTreeMap<String, String>) {
+fn nodes_of(servers: &[Value], responses: &[Value]) -> (Vec<Node>, BTreeMap<String, String>) {
     // Key by server (process) ID: a node without streams has no Raft node ID.
-    let mut there: BTreeMap<String, Node> = BTreeMap::new();
-    for answer in servers {
-        let stats = &answer["statsz"];
+    let mut online: BTreeMap<String, Node> = BTreeMap::new();
+    for response in servers {
+        let stats = &response["statsz"];
         let node = Node {
             connections: number(&stats["connections"]),
             routes: stats["routes"].as_array().map_or(0, |routes| routes.len() as u64),
             memory_bytes: number(&stats["mem"]),
-            ..answered(answer)
+            ..online_node(response)
         };
-        there.insert(print::text(&answer["server"]["id"]), node);
+        online.insert(print::text(&response["server"]["id"]), node);
     }
     let mut names = BTreeMap::new();
-    for (answer, (_, seen)) in answers.iter().flat_map(groups_of) {
-        let process = print::text(&answer["server"]["id"]);
-        let node = there.entry(process).or_insert_with(|| answered(answer));
-        node.id = print::text(&seen["id"]);
+    for (response, (_, view)) in responses.iter().flat_map(groups_of) {
+        let process = print::text(&response["server"]["id"]);
+        let node = online.entry(process).or_insert_with(|| online_node(response));
+        node.id = print::text(&view["id"]);
         names.insert(node.id.clone(), node.name.clone());
     }
-    for (id, peer) in answers.iter().flat_map(groups_of).flat_map(peers_of) {
+    for (id, peer) in responses.iter().flat_map(groups_of).flat_map(peers_of) {
         let name = || print::text(&peer["name"]);
         names.entry(id.clone()).or_insert_with(name);
     }
-    let mut nodes: Vec<Node> = there.into_values().collect();
+    let mut nodes: Vec<Node> = online.into_values().collect();
     for (id, name) in &names {
         // A node's Raft response may be missing, so fall back to matching by name.
-        let is_it = |node: &&mut Node| node.id == *id || (node.id.is_empty() && node.name == *name);
-        if let Some(node) = nodes.iter_mut().find(is_it) {
+        let is_match = |node: &&mut Node| node.id == *id || (node.id.is_empty() && node.name == *name);
+        if let Some(node) = nodes.iter_mut().find(is_match) {
             node.id.clone_from(id);
             continue;
         }
@@ -146,71 +147,71 @@ fn nodes_of(servers: &[Value], answers: &[Value]) -> (Vec<Node>, BTreeMap<String
 }
 
 /// A node entry for the sender of a response.
-fn answered(answer: &Value) -> Node {
+fn online_node(response: &Value) -> Node {
     Node {
-        name: print::text(&answer["server"]["name"]),
+        name: print::text(&response["server"]["name"]),
         online: true,
         ..Node::default()
     }
 }
 
 /// Maps each node ID to a display name: `n1`, or `n1#7` if several nodes share the name.
-fn told_apart(names: &BTreeMap<String, String>, shared: &BTreeSet<&str>) -> BTreeMap<String, String> {
-    let called = |(id, name): (&String, &String)| match shared.contains(name.as_str()) {
+fn disambiguate_names(names: &BTreeMap<String, String>, shared: &BTreeSet<&str>) -> BTreeMap<String, String> {
+    let display_name = |(id, name): (&String, &String)| match shared.contains(name.as_str()) {
         true => (id.clone(), format!("{name}#{id}")),
         false => (id.clone(), name.clone()),
     };
-    names.iter().map(called).collect()
+    names.iter().map(display_name).collect()
 }
 
 /// Returns the names that several online nodes share.
 pub(super) fn shared_names(nodes: &[Node]) -> BTreeSet<&str> {
     let mut seen = BTreeSet::new();
-    let there = nodes.iter().filter(|node| node.online);
-    let names = there.map(|node| &*node.name);
+    let online = nodes.iter().filter(|node| node.online);
+    let names = online.map(|node| &*node.name);
     names.filter(|name| !seen.insert(*name)).collect()
 }
 
 /// Iterates over the named Raft groups in a response, each paired with that response.
-fn groups_of(answer: &Value) -> impl Iterator<Item = (&Value, (&String, &Value))> {
-    let accounts = answer["data"].as_object().into_iter().flatten();
+fn groups_of(response: &Value) -> impl Iterator<Item = (&Value, (&String, &Value))> {
+    let accounts = response["data"].as_object().into_iter().flatten();
     let groups = accounts.flat_map(|(_, groups)| groups.as_object().into_iter().flatten());
-    groups.map(move |group| (answer, group))
+    groups.map(move |group| (response, group))
 }
 
 /// Iterates over the peers of a reported group, with their node IDs.
 fn peers_of<'a>(
-    (_, (_, seen)): (&'a Value, (&'a String, &'a Value)),
+    (_, (_, view)): (&'a Value, (&'a String, &'a Value)),
 ) -> impl Iterator<Item = (&'a String, &'a Value)> {
-    seen["peers"].as_object().into_iter().flatten()
+    view["peers"].as_object().into_iter().flatten()
 }
 
 /// Fills in `group` from one node's view of it. `display_names` maps node IDs to display names.
-fn describe(group: &mut Group, seen: &Value, called: &BTreeMap<String, String>, leads: bool) {
-    let called = |id: &str| called.get(id).cloned();
+fn update_group(group: &mut Group, view: &Value, display_names: &BTreeMap<String, String>, leads: bool) {
+    let display_names = |id: &str| display_names.get(id).cloned();
     let own = Replica {
-        node: seen["id"].as_str().and_then(called).unwrap_or_default(),
+        node: view["id"].as_str().and_then(display_names).unwrap_or_default(),
         online: true,
         lag: leads.then_some(0),
     };
-    let peers = seen["peers"].as_object().into_iter().flatten();
+    let peers = view["peers"].as_object().into_iter().flatten();
     let others = peers.map(|(id, peer)| Replica {
-        node: called(id).unwrap_or_default(),
+        node: display_names(id).unwrap_or_default(),
         online: peer["connected"] == true,
         lag: peer["lag"].as_u64(),
     });
     group.replicas = std::iter::once(own).chain(others).collect();
     group.replicas.sort_by(|one, other| one.node.cmp(&other.node));
-    group.leader = seen["leader"].as_str().and_then(called);
-    group.term = number(&seen["term"]);
-    group.committed = number(&seen["committed"]);
-    group.streams = number(&seen["streams"]);
+    group.leader = view["leader"].as_str().and_then(display_names);
+    group.term = number(&view["term"]);
+    group.committed = number(&view["committed"]);
+    group.streams = number(&view["streams"]);
 }
 
 /// Adds each node's membership state, from the metadata leader's node list.
 pub(super) fn add_states(status: &mut Status, nodes: &[Value]) {
-    for known in nodes {
-        let (name, id) = (print::text(&known["name"]), print::text(&known["id"]));
+    for member in nodes {
+        let (name, id) = (print::text(&member["name"]), print::text(&member["id"]));
         let found = status
             .nodes
             .iter_mut()
@@ -229,12 +230,12 @@ pub(super) fn add_states(status: &mut Status, nodes: &[Value]) {
             }
         };
         node.id = id;
-        node.state = print::text(&known["state"]);
-        node.replicas = number(&known["replicas"]);
-        node.voter = known["voter"] == true;
-        node.zone = known["zone"].as_str().map(str::to_owned);
+        node.state = print::text(&member["state"]);
+        node.replicas = number(&member["replicas"]);
+        node.voter = member["voter"] == true;
+        node.zone = member["zone"].as_str().map(str::to_owned);
         // An old leader does not report format versions.
-        node.level = known["level"].as_u64().unwrap_or(1);
+        node.level = member["level"].as_u64().unwrap_or(1);
     }
 }
 
@@ -254,7 +255,7 @@ mod tests {
         json!({"server": {"name": name, "id": id, "cluster": "C"}, "statsz": {"connections": 2, "mem": 7, "routes": [{}]}})
     }
 
-    fn seen_by(name: &str, id: &str, state: &str, term: u64, peers: &Value) -> Value {
+    fn raft_response(name: &str, id: &str, state: &str, term: u64, peers: &Value) -> Value {
         let group = json!({"id": id, "state": state, "leader": "1", "term": term, "committed": 9, "streams": 2, "peers": peers});
         let process = format!("process of {name}");
         json!({"server": {"name": name, "id": process}, "data": {"$SYS": {"_meta_": group.clone(), "R3F-16": group}}})
@@ -265,22 +266,22 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_knows_best() {
-        let follower = seen_by(
+    fn group_status_comes_from_the_leader() {
+        let follower = raft_response(
             "n2",
             "2",
             "FOLLOWER",
             4,
             &json!({"1": peer("n1", true, None), "3": peer("n3", true, None)}),
         );
-        let leader = seen_by(
+        let leader = raft_response(
             "n1",
             "1",
             "LEADER",
             4,
             &json!({"2": peer("n2", true, Some(5)), "3": peer("n3", false, Some(8))}),
         );
-        let status = gather(&[server("n1"), server("n2")], &[follower, leader]);
+        let status = merge_status(&[server("n1"), server("n2")], &[follower, leader]);
         assert_eq!((&*status.cluster, status.leader.as_deref()), ("C", Some("n1")));
         let nodes: Vec<_> = status
             .nodes
@@ -296,10 +297,10 @@ mod tests {
     }
 
     #[test]
-    fn equal_names_are_told_apart() {
-        let call_it = |mut answer: Value| {
-            answer["server"]["name"] = "nats".into();
-            answer
+    fn duplicate_node_names_get_an_id_suffix() {
+        let rename = |mut response: Value| {
+            response["server"]["name"] = "nats".into();
+            response
         };
         let peers = |own: &str| {
             let all = [("1", "nats"), ("2", "nats"), ("3", "n3")];
@@ -307,13 +308,13 @@ mod tests {
             let others = others.map(|(id, name)| ((*id).to_owned(), peer(name, true, Some(0))));
             Value::Object(others.collect())
         };
-        let servers = [call_it(server("a")), call_it(server("b")), server("n3")];
-        let answers = [
-            call_it(seen_by("a", "1", "LEADER", 4, &peers("1"))),
-            call_it(seen_by("b", "2", "FOLLOWER", 4, &peers("2"))),
-            seen_by("n3", "3", "FOLLOWER", 4, &peers("3")),
+        let servers = [rename(server("a")), rename(server("b")), server("n3")];
+        let responses = [
+            rename(raft_response("a", "1", "LEADER", 4, &peers("1"))),
+            rename(raft_response("b", "2", "FOLLOWER", 4, &peers("2"))),
+            raft_response("n3", "3", "FOLLOWER", 4, &peers("3")),
         ];
-        let status = gather(&servers, &answers);
+        let status = merge_status(&servers, &responses);
         let nodes: Vec<_> = status
             .nodes
             .iter()
@@ -333,10 +334,10 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_nothing_is_known_of_lag() {
-        let mut seen = seen_by("n2", "2", "CANDIDATE", 5, &json!({"1": peer("n1", true, None)}));
-        seen["data"]["$SYS"]["R3F-16"]["leader"] = Value::Null;
-        let status = gather(&[server("n2")], &[seen]);
+    fn lag_is_unknown_without_a_leader() {
+        let mut view = raft_response("n2", "2", "CANDIDATE", 5, &json!({"1": peer("n1", true, None)}));
+        view["data"]["$SYS"]["R3F-16"]["leader"] = Value::Null;
+        let status = merge_status(&[server("n2")], &[view]);
         assert_eq!(status.groups[1].leader, None);
         assert_eq!(replicas(&status.groups[1]), "n1 (?), n2 (?)");
     }

@@ -20,12 +20,14 @@ impl Server {
         match command.verb {
             StreamVerb::Ls { names, subject } => self.list(names, subject).await,
             StreamVerb::Info { name } => {
-                let info = self.ask(&format!("STREAM.INFO.{name}"), &json!({})).await?;
+                let info = self
+                    .api_request(&format!("STREAM.INFO.{name}"), &json!({}))
+                    .await?;
                 self.print_info(&info)
             }
             StreamVerb::Create(create) => {
                 let info = self
-                    .ask(&format!("STREAM.CREATE.{}", create.name), &config(&create)?)
+                    .api_request(&format!("STREAM.CREATE.{}", create.name), &config(&create)?)
                     .await?;
                 self.print_info(&info)
             }
@@ -38,8 +40,10 @@ impl Server {
                     self.ensure_removable(&name, Removal::Delete).await?;
                 }
                 confirm(force, &format!("Delete stream {name} and all its messages"))?;
-                let answer = self.ask(&format!("STREAM.DELETE.{name}"), &json!({})).await?;
-                self.say_done(&answer, &format!("deleted {name}"))
+                let response = self
+                    .api_request(&format!("STREAM.DELETE.{name}"), &json!({}))
+                    .await?;
+                self.report_success(&response, &format!("deleted {name}"))
             }
             StreamVerb::Purge {
                 name,
@@ -54,9 +58,11 @@ impl Server {
                 }
                 confirm(force, &format!("Delete messages from stream {name}"))?;
                 let request = without_nulls(json!({"filter": subject, "seq": seq, "keep": keep}));
-                let answer = self.ask(&format!("STREAM.PURGE.{name}"), &request).await?;
-                let purged = answer["purged"].as_u64().unwrap_or_default();
-                self.say_done(&answer, &format!("deleted {purged} messages from {name}"))
+                let response = self
+                    .api_request(&format!("STREAM.PURGE.{name}"), &request)
+                    .await?;
+                let purged = response["purged"].as_u64().unwrap_or_default();
+                self.report_success(&response, &format!("deleted {purged} messages from {name}"))
             }
             StreamVerb::Tail {
                 name,
@@ -77,7 +83,7 @@ impl Server {
         let mut all = Vec::new();
         loop {
             let request = without_nulls(json!({"offset": all.len(), "subject": subject}));
-            let page = self.ask(&format!("STREAM.{verb}"), &request).await?;
+            let page = self.api_request(&format!("STREAM.{verb}"), &request).await?;
             let items = page[key].as_array().cloned().unwrap_or_default();
             let is_last =
                 items.is_empty() || (all.len() + items.len()) as u64 >= page["total"].as_u64().unwrap_or(0);
@@ -197,7 +203,7 @@ impl Server {
                 biased;
                 message = messages.next() => {
                     let Some(message) = message else { return Ok(None) };
-                    let delivery = Delivery::of(&message?)?;
+                    let delivery = Delivery::from_message(&message?)?;
                     print::message(self.as_json, &delivery.message)?;
                     if no_follow && delivery.is_last {
                         return Ok(None);
@@ -228,15 +234,15 @@ fn config(create: &CreateStream) -> Result<Value> {
             serde_json::from_str(&text).with_context(|| format!("{} is not a JSON object", file.display()))?
         }
     };
-    let is_whole = create.config.is_some();
+    let has_file = create.config.is_some();
     let subjects = match &create.subjects[..] {
         [] => vec![create.name.clone()],
         subjects => subjects.to_vec(),
     };
     // A flag at its default value does not override the file.
     let mut set = |key: &str, value: Value, is_default: bool| {
-        let is_said = is_default && is_whole && config.contains_key(key);
-        if !value.is_null() && !is_said {
+        let file_wins = is_default && has_file && config.contains_key(key);
+        if !value.is_null() && !file_wins {
             config.insert(key.to_owned(), value);
         }
     };
@@ -316,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_become_the_servers_settings() {
+    fn flags_map_to_stream_config_fields() {
         let config =
             config_of("S --subjects a.>,b --storage memory --max-age 2s --max-bytes 1KiB --discard new");
         assert_eq!(config["subjects"], json!(["a.>", "b"]));
@@ -334,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_gives_what_flags_leave_open() {
+    fn config_file_supplies_settings_that_flags_omit() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(
             file.path(),

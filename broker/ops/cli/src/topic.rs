@@ -7,12 +7,12 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use crate::admin_request::print_json;
 use crate::args::Client;
-use crate::desk::print_json;
 use crate::kafka::{items, table};
 use crate::message::{Header, put_bytes, put_headers};
 use crate::pubsub::Content;
-use crate::{Server, confirm, tame};
+use crate::{Server, confirm, escape};
 
 /// Maximum record value size: its Base64 encoding must fit in an admin request.
 const MAX_VALUE_BYTES: usize = 180 << 10;
@@ -129,7 +129,7 @@ impl Server {
                     .await;
             }
         };
-        let response = self.ask_topics(verb, &request).await?;
+        let response = self.topic_request(verb, &request).await?;
         match verb {
             _ if self.as_json => print_json(&response)?,
             "LIST" => table(&["TOPIC", "PARTITIONS", "REPLICAS"], items(&response))?,
@@ -141,18 +141,24 @@ impl Server {
                 "stored in partition {} at offset {}",
                 response["partition"], response["offset"]
             ),
-            _ => eprintln!("{}d topic {}", verb.to_lowercase(), tame::cell(&request["topic"])),
+            _ => eprintln!(
+                "{}d topic {}",
+                verb.to_lowercase(),
+                escape::cell(&request["topic"])
+            ),
         }
         Ok(())
     }
 
-    async fn ask_topics(&self, verb: &str, request: &Value) -> Result<Value> {
-        let mut responses = self.ask_desk(("$JS.API.TOPIC.", verb), request, Some(1)).await?;
+    async fn topic_request(&self, verb: &str, request: &Value) -> Result<Value> {
+        let mut responses = self
+            .admin_request(("$JS.API.TOPIC.", verb), request, Some(1))
+            .await?;
         Ok(responses.pop().context("no response")?["data"].take())
     }
 
     async fn consume(&self, topic: &str, from_end: bool, mut count: u64, follow: bool) -> Result<()> {
-        let info = self.ask_topics("INFO", &json!({"topic": topic})).await?;
+        let info = self.topic_request("INFO", &json!({"topic": topic})).await?;
         let offsets = |field| {
             Vec::from_iter(items(&info["partitions"]).map(|partition| {
                 partition
@@ -178,7 +184,7 @@ impl Server {
             turn = (turn + 1) % cursors.len();
             cursors.rotate_left(turn);
             let (response, before) = (
-                self.ask_topics("FETCH", &json!({"topic": topic, "cursors": cursors}))
+                self.topic_request("FETCH", &json!({"topic": topic, "cursors": cursors}))
                     .await?,
                 next.clone(),
             );

@@ -9,19 +9,19 @@ use parking_lot::Mutex;
 use crate::catalog::Catalog;
 use crate::model::Totals;
 use crate::overview::Inventory;
-use crate::sessions::Directory;
+use crate::sessions::SessionDirectory;
 
 const MIN_ITEMS: usize = 5_000;
 /// Cache lifetime per scanned item: about a hundred times the cost of scanning it.
-const LIFE_PER_ITEM: Duration = Duration::from_micros(100);
-const MAX_LIFE: Duration = Duration::from_secs(30);
+const TTL_PER_ITEM: Duration = Duration::from_micros(100);
+const MAX_TTL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(crate) struct Caches {
     pub(crate) catalogs: Cache<Catalog>,
     pub(crate) inventories: Cache<Inventory>,
     pub(crate) stored: Cache<Totals>,
-    pub(crate) sessions: Cache<Directory>,
+    pub(crate) sessions: Cache<SessionDirectory>,
 }
 
 /// Cached scan results by account.
@@ -34,20 +34,20 @@ impl<T: Send + Sync + 'static> Cache<T> {
     }
 
     /// Caches `value` if the scan covered at least `MIN_ITEMS` items, and returns it.
-    pub(crate) fn offer(&self, account: &str, items: usize, value: T) -> Arc<T> {
+    pub(crate) fn insert_if_large(&self, account: &str, items: usize, value: T) -> Arc<T> {
         let value = Arc::new(value);
         if items >= MIN_ITEMS {
             self.0.lock().insert(account.to_owned(), Arc::clone(&value));
             let (all, kept) = (Arc::clone(&self.0), Arc::downgrade(&value));
             tokio::spawn(async move {
-                tokio::time::sleep(LIFE_PER_ITEM.mul_f64(items as f64).min(MAX_LIFE)).await;
+                tokio::time::sleep(TTL_PER_ITEM.mul_f64(items as f64).min(MAX_TTL)).await;
                 all.lock().retain(|_, value| Arc::as_ptr(value) != kept.as_ptr());
             });
         }
         value
     }
 
-    pub(crate) fn forget(&self, account: &str) {
+    pub(crate) fn invalidate(&self, account: &str) {
         self.0.lock().remove(account);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use mainstem_rpc::management::{Request, Response};
-use mainstem_streams::{Place, RosterNode, StreamRef};
+use mainstem_streams::{LeaderLocation, RosterNode, StreamRef};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
@@ -57,14 +57,14 @@ const fn handler<C: NodeCall>() -> (&'static str, Handler) {
             let call: C = serde_json::from_slice(&request.json).ok()?;
             let json = serde_json::to_vec(&call.run(&service).await).ok()?.into();
             Some(Response {
-                json: service.large_replies.offer(json),
+                json: service.large_replies.inline_or_store(json),
             })
         })
     })
 }
 
 pub(crate) async fn serve(service: Arc<Service>, request: Request) -> Option<Response> {
-    if request.name == large_replies::CHUNK {
+    if request.name == large_replies::CHUNK_CALL {
         return service
             .large_replies
             .chunk(&request.json)
@@ -78,7 +78,7 @@ pub(crate) async fn serve(service: Arc<Service>, request: Request) -> Option<Res
 }
 
 impl Service {
-    pub(crate) async fn ask<C: NodeCall>(&self, node: u64, call: &C) -> Result<C::Reply> {
+    pub(crate) async fn call_node<C: NodeCall>(&self, node: u64, call: &C) -> Result<C::Reply> {
         let store = self.store()?;
         if node == store.streams.node_id() {
             return call.clone().run(self).await;
@@ -93,28 +93,28 @@ impl Service {
     }
 
     /// Runs a call on the stream's leader, waiting for an election in progress.
-    pub(crate) async fn ask_leader<C: NodeCall>(&self, stream: &StreamRef, call: &C) -> Result<C::Reply> {
+    pub(crate) async fn call_leader<C: NodeCall>(&self, stream: &StreamRef, call: &C) -> Result<C::Reply> {
         let store = self.store()?;
-        match store.streams.place_when_led(stream).await {
-            Place::Here => call.clone().run(self).await,
-            Place::There(node) => self.ask(node, call).await.inspect_err(|error| {
+        match store.streams.await_leader_location(stream).await {
+            LeaderLocation::Local => call.clone().run(self).await,
+            LeaderLocation::Remote(node) => self.call_node(node, call).await.inspect_err(|error| {
                 if error.kind == Kind::Unavailable {
                     store.streams.forget_leader(stream.account(), stream.name(), node);
                 }
             }),
-            Place::Nowhere => {
+            LeaderLocation::Unknown => {
                 Err(Kind::Unavailable.with(format!("stream {:?} has no leader", stream.name())))
             }
         }
     }
 
-    pub(crate) fn survey(&self) -> Result<Survey<'_>> {
+    pub(crate) fn cluster_query(&self) -> Result<ClusterQuery<'_>> {
         let store = self.store()?;
         let (own, mut nodes) = (store.streams.node_id(), store.streams.roster());
         if let Some(node) = nodes.iter_mut().find(|node| node.id == own) {
             node.name.clone_from(&self.node_name);
         }
-        Ok(Survey {
+        Ok(ClusterQuery {
             service: self,
             own,
             nodes,
@@ -124,7 +124,7 @@ impl Service {
 }
 
 /// Reads from all nodes on behalf of one request. A node that fails a call is skipped in later calls.
-pub(crate) struct Survey<'a> {
+pub(crate) struct ClusterQuery<'a> {
     service: &'a Service,
     own: u64,
     /// The nodes that have responded to every call, in the same order as the returned replies.
@@ -133,23 +133,23 @@ pub(crate) struct Survey<'a> {
     pub(crate) missing: Vec<String>,
 }
 
-impl Survey<'_> {
-    pub(crate) async fn ask<C: NodeCall>(&mut self, call: &C) -> Vec<C::Reply> {
+impl ClusterQuery<'_> {
+    pub(crate) async fn call_all<C: NodeCall>(&mut self, call: &C) -> Vec<C::Reply> {
         let (service, own) = (self.service, self.own);
-        let ask = |node: u64| async move {
+        let call_one = |node: u64| async move {
             // The local node may be slow but is never unreachable, so give it more time.
             let limit = if node == own {
                 5 * READ_TIMEOUT
             } else {
                 READ_TIMEOUT
             };
-            timeout(limit, service.ask(node, call)).await?
+            timeout(limit, service.call_node(node, call)).await?
         };
         // The local call comes last, so that the other nodes work meanwhile.
         self.nodes.sort_by_key(|node| node.id == own);
-        let asked: Vec<_> = self.nodes.iter().map(|node| ask(node.id)).collect();
+        let calls: Vec<_> = self.nodes.iter().map(|node| call_one(node.id)).collect();
         let mut replies = Vec::new();
-        for (reply, node) in join_all(asked)
+        for (reply, node) in join_all(calls)
             .await
             .into_iter()
             .zip(std::mem::take(&mut self.nodes))
@@ -169,11 +169,11 @@ impl Survey<'_> {
     }
 
     /// The error for an item that no node reported: not found, or unavailable if some nodes did not respond.
-    pub(crate) fn not_found(&self, what: &str, name: &str) -> Error {
+    pub(crate) fn not_found(&self, noun: &str, name: &str) -> Error {
         match self.missing.is_empty() {
-            true => Error::not_found(what, name),
+            true => Error::not_found(noun, name),
             false => Kind::Unavailable.with(format!(
-                "{what} {name:?} not found, but these nodes did not answer: {}",
+                "{noun} {name:?} not found, but these nodes did not answer: {}",
                 self.missing.join(", ")
             )),
         }

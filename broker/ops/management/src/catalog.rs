@@ -15,7 +15,7 @@ use mainstem_streams::{Definition, StreamInfo, StreamKind, TOPIC_KEY};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::calls::{NodeCall, Survey};
+use crate::calls::{ClusterQuery, NodeCall};
 use crate::model::{BucketKind, Follower, ListQuery, Page, QueueCounts, Stats, U64, time};
 use crate::paging::MAX_LIMIT;
 use crate::{Error, Result, Service, Store};
@@ -24,7 +24,7 @@ use crate::{Error, Result, Service, Store};
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Class {
+pub(crate) enum EntryClass {
     Stream,
     Internal,
     Queue,
@@ -32,10 +32,10 @@ pub(crate) enum Class {
     Bucket(BucketKind),
 }
 
-impl Class {
+impl EntryClass {
     pub(crate) fn of(config: &StreamConfig) -> Self {
         let name = &config.name;
-        match StreamKind::of(name, config.metadata.contains_key(TOPIC_KEY)) {
+        match StreamKind::classify(name, config.metadata.contains_key(TOPIC_KEY)) {
             StreamKind::Queue => Self::Queue,
             StreamKind::Internal => Self::Internal,
             StreamKind::Partition if mainstem_topics::partition_of(name).is_some() => Self::Topic,
@@ -50,27 +50,27 @@ impl Class {
 }
 
 pub(crate) struct Entry {
-    pub(crate) class: Class,
+    pub(crate) class: EntryClass,
     /// The user-facing name of the queue, topic, bucket or stream.
     pub(crate) name: String,
     /// For a topic, partition 0.
     pub(crate) stream: Definition,
     /// A topic's other partitions.
-    pub(crate) more: Vec<StreamId>,
+    pub(crate) other_partitions: Vec<StreamId>,
 }
 
 impl Entry {
     /// Classifies a stream. Returns `None` for a topic partition other than the first.
     fn new(store: &Store, account: &str, stream: Definition) -> Option<Self> {
-        let (class, mut more) = (Class::of(&stream.config), Vec::new());
+        let (class, mut other_partitions) = (EntryClass::of(&stream.config), Vec::new());
         let name = match class {
-            Class::Stream | Class::Internal => stream.config.name.to_string(),
-            Class::Bucket(kind) => stream.config.name[kind.prefix().len()..].to_owned(),
-            Class::Queue => mainstem_queues::queue_of(&stream.config.name)?,
-            Class::Topic => {
+            EntryClass::Stream | EntryClass::Internal => stream.config.name.to_string(),
+            EntryClass::Bucket(kind) => stream.config.name[kind.prefix().len()..].to_owned(),
+            EntryClass::Queue => mainstem_queues::queue_of(&stream.config.name)?,
+            EntryClass::Topic => {
                 let (name, _) = mainstem_topics::partition_of(&stream.config.name)
                     .filter(|(_, partition)| *partition == 0)?;
-                more.extend(
+                other_partitions.extend(
                     (1..mainstem_topics::partitions_of(&stream.config))
                         .map(|partition| store.partition_id(account, &name, partition)),
                 );
@@ -81,12 +81,12 @@ impl Entry {
             class,
             name,
             stream,
-            more,
+            other_partitions,
         })
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = StreamId> {
-        std::iter::once(self.stream.id).chain(self.more.iter().copied())
+        std::iter::once(self.stream.id).chain(self.other_partitions.iter().copied())
     }
 }
 
@@ -116,7 +116,7 @@ impl Store {
         &self,
         actor: &Actor,
         stream: &str,
-        (what, name): (&str, &str),
+        (noun, name): (&str, &str),
     ) -> Result<Entry> {
         let account = &actor.account().name;
         if !self.refresh().await && self.streams.definition(account, stream).is_none() {
@@ -126,7 +126,7 @@ impl Store {
             .streams
             .definition(account, stream)
             .and_then(|stream| Entry::new(self, account, stream));
-        entry.ok_or_else(|| Error::not_found(what, name))
+        entry.ok_or_else(|| Error::not_found(noun, name))
     }
 }
 
@@ -150,7 +150,7 @@ impl Service {
         entries.sort_by(|one, other| one.name.cmp(&other.name));
         self.caches
             .catalogs
-            .offer(account, scanned, Catalog { version, entries })
+            .insert_if_large(account, scanned, Catalog { version, entries })
     }
 
     pub(crate) async fn list_entries<T>(
@@ -158,18 +158,18 @@ impl Service {
         actor: &Actor,
         query: &ListQuery,
         is_wanted: impl Fn(&Entry) -> bool,
-        show: impl Fn(&Entry, &Figures) -> T,
+        show: impl Fn(&Entry, &StatsByStream) -> T,
     ) -> Result<Page<T>> {
         let (store, account, key) = (
             self.store()?,
             &actor.account().name,
-            query.key(&["name", "messages", "bytes"])?,
+            query.sort_key(&["name", "messages", "bytes"])?,
         );
         store.refresh().await;
-        let (catalog, matcher, mut survey) = (
+        let (catalog, matcher, mut cluster) = (
             self.catalog(&store, account).await,
             query.matcher(),
-            self.survey()?,
+            self.cluster_query()?,
         );
         let mut entries: Vec<&Entry> = catalog
             .entries
@@ -178,8 +178,8 @@ impl Service {
             .collect();
         let total = entries.len();
         if key != "name" {
-            let sizes = survey
-                .ask(&Measure {
+            let sizes = cluster
+                .call_all(&Measure {
                     account: account.clone(),
                     in_bytes: key == "bytes",
                 })
@@ -196,29 +196,29 @@ impl Service {
         } else if query.is_descending() {
             entries.reverse();
         }
-        let entries = query.cut(entries);
+        let entries = query.take_page(entries);
         let ids = entries.iter().flat_map(|entry| entry.ids()).collect();
-        let figures = survey.figures(ids).await;
+        let by_stream = cluster.fetch_stats(ids).await;
         Ok(Page {
-            items: entries.into_iter().map(|entry| show(entry, &figures)).collect(),
+            items: entries.into_iter().map(|entry| show(entry, &by_stream)).collect(),
             total,
-            missing: survey.missing,
+            missing: cluster.missing,
         })
     }
 
-    pub(crate) async fn figures_of(&self, entry: &Entry) -> Result<Figures> {
+    pub(crate) async fn fetch_entry_stats(&self, entry: &Entry) -> Result<StatsByStream> {
         let ids = entry.ids().collect();
-        Ok(self.survey()?.figures(ids).await)
+        Ok(self.cluster_query()?.fetch_stats(ids).await)
     }
 }
 
 /// Statistics reported by the leaders, by stream ID.
 #[derive(Default)]
-pub(crate) struct Figures(HashMap<u64, Figure>);
+pub(crate) struct StatsByStream(HashMap<u64, LeaderStats>);
 
-type Figure = (Stats, Option<QueueCounts>);
+type LeaderStats = (Stats, Option<QueueCounts>);
 
-impl Figures {
+impl StatsByStream {
     pub(crate) fn stats(&self, id: StreamId) -> Option<&Stats> {
         Some(&self.0.get(&id.0)?.0)
     }
@@ -228,18 +228,18 @@ impl Figures {
     }
 }
 
-impl Survey<'_> {
-    pub(crate) async fn figures(&mut self, ids: Vec<StreamId>) -> Figures {
-        let mut figures = Figures::default();
+impl ClusterQuery<'_> {
+    pub(crate) async fn fetch_stats(&mut self, ids: Vec<StreamId>) -> StatsByStream {
+        let mut by_stream = StatsByStream::default();
         // Make one call even without streams, to find out which nodes are missing.
         for start in (0..ids.len().max(1)).step_by(MAX_LIMIT) {
             let call = Statistics {
                 streams: ids[start..].iter().take(MAX_LIMIT).map(|id| id.0).collect(),
             };
-            let replies = self.ask(&call).await;
-            figures.0.extend(replies.into_iter().flatten());
+            let replies = self.call_all(&call).await;
+            by_stream.0.extend(replies.into_iter().flatten());
         }
-        figures
+        by_stream
     }
 }
 
@@ -278,18 +278,18 @@ pub(crate) struct Statistics {
 
 impl NodeCall for Statistics {
     const NAME: &'static str = "streams.statistics";
-    type Reply = Vec<(u64, Figure)>;
+    type Reply = Vec<(u64, LeaderStats)>;
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
         let Ok(store) = &service.store() else {
             return Ok(Vec::new());
         };
         let led = store.streams.describe_led(self.streams.into_iter().map(StreamId));
-        let figures = led.into_iter().map(|(id, info)| async move {
+        let by_stream = led.into_iter().map(|(id, info)| async move {
             let counts = queue_counts(store, id, &info).await;
             (id.0, (stats(info, &service.node_name), counts))
         });
-        Ok(join_all(figures).await)
+        Ok(join_all(by_stream).await)
     }
 }
 
@@ -320,7 +320,7 @@ async fn queue_counts(
     id: StreamId,
     StreamInfo { config, state, .. }: &StreamInfo,
 ) -> Option<QueueCounts> {
-    if Class::of(config) != Class::Queue {
+    if EntryClass::of(config) != EntryClass::Queue {
         return None;
     }
     let stored = QueueCounts {
@@ -329,14 +329,14 @@ async fn queue_counts(
         settled: state.last_seq.saturating_sub(state.msgs),
         ..QueueCounts::default()
     };
-    if state.consumers == 0 || mainstem_queues::is_log(&config.metadata) {
+    if state.consumers == 0 || mainstem_queues::is_stream_queue(&config.metadata) {
         return Some(stored);
     }
-    let consumer = store.streams.consumer_now(id, CONSUMER).await?;
+    let consumer = store.streams.local_consumer_info(id, CONSUMER).await?;
     let (counts, delivered) = (Counts::of(&consumer), consumer.delivered);
     Some(QueueCounts {
         ready: counts.ready,
-        unacknowledged: counts.held,
+        unacknowledged: counts.unacked,
         consumers: counts.readers,
         delivered: delivered.consumer,
         last_delivery: (delivered.last_active_ns > 0).then(|| time(delivered.last_active_ns)),

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::time::UNIX_EPOCH;
 
-use front_common::census::{Client, shorten};
-use mainstem_core::auth::{Actor, Denied, Principal, Reach, Role};
+use front_common::connection_registry::{Client, truncate_name};
+use mainstem_core::auth::{Actor, Denied, Principal, Role, WildcardScope};
 use serde::{Deserialize, Serialize};
 
 use crate::calls::NodeCall;
@@ -52,10 +52,10 @@ impl Service {
         query: &ListQuery,
         filter: &ConnectionFilter,
     ) -> Result<Page<Connection>> {
-        query.key(&KEYS)?;
-        let (account, mut survey) = (self.client_scope(actor), self.survey()?);
-        let replies = survey
-            .ask(&List {
+        query.sort_key(&KEYS)?;
+        let (account, mut cluster) = (self.client_scope(actor), self.cluster_query()?);
+        let replies = cluster
+            .call_all(&List {
                 account: account.clone(),
                 query: query.clone(),
                 filter: filter.clone(),
@@ -63,12 +63,12 @@ impl Service {
             .await;
         let total = replies.iter().map(|(total, _)| total).sum();
         let mut keys: Vec<Key> = replies.into_iter().flat_map(|(_, keys)| keys).collect();
-        query.lead(&mut keys, compare(query));
-        let ids: Vec<Id> = query.cut(keys).into_iter().map(|(_, _, id)| id).collect();
+        query.sort_and_truncate(&mut keys, compare(query));
+        let ids: Vec<Id> = query.take_page(keys).into_iter().map(|(_, _, id)| id).collect();
         let mut items = Vec::new();
         for ids in ids.chunks(MAX_LIMIT) {
-            let replies = survey
-                .ask(&Describe {
+            let replies = cluster
+                .call_all(&Describe {
                     account: account.clone(),
                     ids: ids.to_vec(),
                     subscriptions: filter.subscriptions,
@@ -84,7 +84,7 @@ impl Service {
         Ok(Page {
             items,
             total,
-            missing: survey.missing,
+            missing: cluster.missing,
         })
     }
 
@@ -101,7 +101,7 @@ impl Service {
         );
         let work = async {
             may_disconnect(actor.principal())?;
-            self.ask(found?.0, &Disconnect { id: Id::parse(id) }).await
+            self.call_node(found?.0, &Disconnect { id: Id::parse(id) }).await
         };
         actor
             .change(Role::Operator, "connection.close", &label, work)
@@ -115,26 +115,28 @@ impl Service {
 
     /// Finds a connection, and returns its node ID and description.
     async fn locate(&self, actor: &Actor, id: &str) -> Result<(u64, Connection)> {
-        let mut survey = self.survey()?;
-        let replies = survey
-            .ask(&Describe {
+        let mut cluster = self.cluster_query()?;
+        let replies = cluster
+            .call_all(&Describe {
                 account: self.client_scope(actor),
                 ids: Vec::from_iter(Id::parse(id)),
                 subscriptions: true,
             })
             .await;
-        let found = survey
+        let found = cluster
             .nodes
             .iter()
             .zip(replies)
             .find_map(|(node, mut found)| Some((node.id, found.pop()?)));
-        found.ok_or_else(|| survey.not_found("connection", id))
+        found.ok_or_else(|| cluster.not_found("connection", id))
     }
 }
 
 /// Requires access to all topics, because a disconnect can publish another client's will and discard its backlog.
 pub(crate) fn may_disconnect(principal: &Principal) -> Result<(), Denied> {
-    match principal.may_publish_all(b">", Reach::Topics) && principal.may_receive_all(b">", Reach::Topics) {
+    match principal.may_publish_all(b">", WildcardScope::Topics)
+        && principal.may_receive_all(b">", WildcardScope::Topics)
+    {
         true => Ok(()),
         false => Err(Denied(
             "disconnecting clients requires permission to publish and subscribe to all topics".to_owned(),
@@ -143,10 +145,10 @@ pub(crate) fn may_disconnect(principal: &Principal) -> Result<(), Denied> {
 }
 
 fn compare(query: &ListQuery) -> impl Fn(&Key, &Key) -> Ordering {
-    |one, other| query.direct(one.cmp(other))
+    |one, other| query.apply_direction(one.cmp(other))
 }
 
-fn is_in(client: &Client<'_>, account: Option<&str>) -> bool {
+fn is_in_account(client: &Client<'_>, account: Option<&str>) -> bool {
     account.is_none_or(|account| account == client.principal.account().name)
 }
 
@@ -182,24 +184,24 @@ impl NodeCall for List {
                     ..
                 },
         } = self;
-        let (sort, matcher, process) = (query.key(&KEYS)?, query.matcher(), service.process);
+        let (sort, matcher, process) = (query.sort_key(&KEYS)?, query.matcher(), service.process);
         let key = move |client: &Client<'_>| {
             let consumes = |queue: &String| {
                 (client.subscriptions)(usize::MAX)
                     .iter()
-                    .any(|of| of.is_queue && of.target == *queue)
+                    .any(|item| item.is_queue && item.target == *queue)
             };
             let texts = [
                 client.profile.name,
                 client.principal.user().unwrap_or_default(),
                 client.profile.software[0],
             ];
-            let is_wanted = is_in(client, account.as_deref())
+            let is_wanted = is_in_account(client, account.as_deref())
                 && (texts.iter().any(|text| matcher.matches(text))
                     || matcher.matches(&client.peer.to_string()))
                 && queue.as_ref().is_none_or(consumes);
             let (number, name) = match sort {
-                "name" => (0, shorten(client.profile.name)),
+                "name" => (0, truncate_name(client.profile.name)),
                 "messages_in" => (client.traffic.in_msgs, ""),
                 "messages_out" => (client.traffic.out_msgs, ""),
                 "pending_bytes" => (client.pending_bytes as u64, ""),
@@ -209,15 +211,15 @@ impl NodeCall for List {
             is_wanted.then(|| (number, name.to_owned(), Id(process, client.id)))
         };
         let mut keys = Vec::new();
-        for (of, source) in &service.sources {
-            if protocol.is_none_or(|protocol| protocol == *of)
+        for (item, source) in &service.sources {
+            if protocol.is_none_or(|protocol| protocol == *item)
                 && node.as_ref().is_none_or(|node| *node == service.node_name)
             {
                 keys.extend(source.collect(&service.node, None, key.clone()).await);
             }
         }
         let total = keys.len();
-        query.lead(&mut keys, compare(&query));
+        query.sort_and_truncate(&mut keys, compare(&query));
         Ok((total, keys))
     }
 }
@@ -245,7 +247,7 @@ impl NodeCall for Describe {
         for &(protocol, ref source) in &service.sources {
             let (account, node) = (self.account.clone(), service.node_name.clone());
             let show = move |client: &Client<'_>| {
-                is_in(client, account.as_deref())
+                is_in_account(client, account.as_deref())
                     .then(|| describe(client, protocol, (&node, process), subscriptions))
             };
             found.extend(source.collect(&service.node, Some(numbers.clone()), show).await);
@@ -272,15 +274,15 @@ fn describe(
         Vec::new()
     };
     list.sort_by(|one, other| (&one.target, &one.id).cmp(&(&other.target, &other.id)));
-    let list = list.into_iter().map(|of| ClientSubscription {
-        target: of.target,
-        queue: of.is_queue,
-        id: of.id,
-        group: of.group,
-        channel: of.channel,
-        acknowledges: of.acknowledges,
-        prefetch: of.prefetch,
-        exclusive: of.is_exclusive,
+    let list = list.into_iter().map(|item| ClientSubscription {
+        target: item.target,
+        queue: item.is_queue,
+        id: item.id,
+        group: item.group,
+        channel: item.channel,
+        acknowledges: item.acknowledges,
+        prefetch: item.prefetch,
+        exclusive: item.is_exclusive,
     });
     let channels = if subscriptions {
         (client.channels)()
@@ -301,8 +303,8 @@ fn describe(
         node: node.to_owned(),
         account: principal.account().name.clone(),
         user: principal.user().map(str::to_owned),
-        name: shorten(profile.name).to_owned(),
-        client: profile.software.map(shorten).join(" ").trim().to_owned(),
+        name: truncate_name(profile.name).to_owned(),
+        client: profile.software.map(truncate_name).join(" ").trim().to_owned(),
         address: client.peer.to_string(),
         tls: client.is_tls,
         websocket: client.is_websocket,

@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::calls::NodeCall;
-use crate::catalog::Class;
+use crate::catalog::EntryClass;
 use crate::model::{Consumer, ListQuery, Page, U64, time};
 use crate::{Kind, Result, Service};
 
 const KEYS: [&str; 3] = ["name", "lag", "unacknowledged"];
 /// Number of consumers described at once. Deliveries wait meanwhile.
-const AT_ONCE: usize = 128;
+const DESCRIBE_BATCH: usize = 128;
 
 impl Service {
     /// Lists consumers, except the broker's internal ones for queues, mirrors and sources.
@@ -26,44 +26,46 @@ impl Service {
         query: &ListQuery,
         stream: Option<&str>,
     ) -> Result<Page<Consumer>> {
-        let (key, mut survey) = (query.key(&KEYS)?, self.survey()?);
+        let (key, mut cluster) = (query.sort_key(&KEYS)?, self.cluster_query()?);
         let call = List {
             account: actor.account().name.clone(),
             stream: stream.map(str::to_owned),
             name: None,
             query: query.clone(),
         };
-        let replies = survey.ask(&call).await;
+        let replies = cluster.call_all(&call).await;
         let total = replies.iter().map(|(total, _)| total).sum();
-        let mut all = replies.into_iter().flat_map(|(_, some)| some).collect();
-        query.lead(&mut all, compare(query, key));
+        let mut all = replies.into_iter().flat_map(|(_, batch)| batch).collect();
+        query.sort_and_truncate(&mut all, compare(query, key));
         Ok(Page {
-            items: query.cut(all),
+            items: query.take_page(all),
             total,
-            missing: survey.missing,
+            missing: cluster.missing,
         })
     }
 
     pub async fn consumer(&self, actor: &Actor, stream: &str, name: &str) -> Result<Consumer> {
-        let mut survey = self.survey()?;
+        let mut cluster = self.cluster_query()?;
         let call = List {
             account: actor.account().name.clone(),
             stream: Some(stream.to_owned()),
             name: Some(name.to_owned()),
             query: ListQuery::default(),
         };
-        let found = survey
-            .ask(&call)
+        let found = cluster
+            .call_all(&call)
             .await
             .into_iter()
-            .find_map(|(_, mut some)| some.pop());
-        found.ok_or_else(|| survey.not_found("consumer", name))
+            .find_map(|(_, mut batch)| batch.pop());
+        found.ok_or_else(|| cluster.not_found("consumer", name))
     }
 
     pub async fn delete_consumer(&self, actor: &Actor, stream: &str, name: &str) -> Result<()> {
         let work = async {
             let config = self.store()?.streams.config(&actor.account().name, stream);
-            if config.is_some_and(|config| matches!(Class::of(&config), Class::Queue | Class::Internal)) {
+            if config.is_some_and(|config| {
+                matches!(EntryClass::of(&config), EntryClass::Queue | EntryClass::Internal)
+            }) {
                 return Err(
                     Kind::Conflict.with(format!("the broker manages the consumers of stream {stream:?}"))
                 );
@@ -91,7 +93,7 @@ fn compare(query: &ListQuery, key: &str) -> impl Fn(&Consumer, &Consumer) -> Ord
             "unacknowledged" => one.unacknowledged.cmp(&other.unacknowledged),
             _ => by_name,
         };
-        query.direct(by_key).then(by_name)
+        query.apply_direction(by_key).then(by_name)
     }
 }
 
@@ -113,13 +115,13 @@ impl NodeCall for List {
             return Ok((0, Vec::new()));
         };
         let (query, mut names) = (&self.query, Vec::new());
-        let (key, matcher) = (query.key(&KEYS)?, query.matcher());
+        let (key, matcher) = (query.sort_key(&KEYS)?, query.matcher());
         store.streams.visit_led(&self.account, |stream| {
             if self
                 .stream
                 .as_deref()
                 .is_none_or(|wanted| wanted == &*stream.config.name)
-                && Class::of(&stream.config) != Class::Queue
+                && EntryClass::of(&stream.config) != EntryClass::Queue
             {
                 let consumers = stream
                     .consumers()
@@ -136,16 +138,16 @@ impl NodeCall for List {
         });
         let (total, mut found) = (names.len(), Vec::new());
         if key == "name" {
-            query.lead(&mut names, |one, other| {
-                query.direct((&one.0, &one.1.name).cmp(&(&other.0, &other.1.name)))
+            query.sort_and_truncate(&mut names, |one, other| {
+                query.apply_direction((&one.0, &one.1.name).cmp(&(&other.0, &other.1.name)))
             });
         }
-        for some in names.chunks(AT_ONCE) {
-            let asked: Vec<_> = some
+        for batch in names.chunks(DESCRIBE_BATCH) {
+            let requests: Vec<_> = batch
                 .iter()
-                .map(|(name, _, id)| store.streams.consumer_now(*id, name))
+                .map(|(name, _, id)| store.streams.local_consumer_info(*id, name))
                 .collect();
-            let infos = join_all(asked).await;
+            let infos = join_all(requests).await;
             found.extend(
                 infos
                     .iter()
@@ -153,7 +155,7 @@ impl NodeCall for List {
                     .map(|info| consumer(info, store.streams.wall_ns())),
             );
         }
-        query.lead(&mut found, compare(query, key));
+        query.sort_and_truncate(&mut found, compare(query, key));
         Ok((total, found))
     }
 }

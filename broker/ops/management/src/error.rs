@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use front_http_common::Rejection;
 use mainstem_core::auth::{ChangeError, Outcome};
-use mainstem_core::budget::NoRoom;
+use mainstem_core::budget::ChargeError;
 use mainstem_exchanges::Refusal;
 use mainstem_queues::QueueError;
 use mainstem_queues::operations::OperationError;
@@ -57,8 +57,8 @@ impl Kind {
 }
 
 impl Error {
-    pub(crate) fn not_found(what: &str, name: &str) -> Self {
-        Kind::NotFound.with(format!("{what} {name:?} not found"))
+    pub(crate) fn not_found(noun: &str, name: &str) -> Self {
+        Kind::NotFound.with(format!("{noun} {name:?} not found"))
     }
 }
 
@@ -78,11 +78,11 @@ impl From<Error> for Rejection {
     }
 }
 
-impl From<NoRoom> for Error {
-    fn from(error: NoRoom) -> Self {
+impl From<ChargeError> for Error {
+    fn from(error: ChargeError) -> Self {
         match error {
-            NoRoom::Exhausted => Kind::Unavailable.with(error),
-            NoRoom::TooLarge => Kind::TooLarge.with(error),
+            ChargeError::Exhausted => Kind::Unavailable.with(error),
+            ChargeError::TooLarge => Kind::TooLarge.with(error),
         }
     }
 }
@@ -142,7 +142,9 @@ impl From<Refusal> for Error {
         match refusal {
             Refusal::Failed(error) => error.into(),
             Refusal::NoExchange(_) => Kind::NotFound.with(refusal),
-            Refusal::Differs { .. } | Refusal::InUse(_) | Refusal::Clash(_) => Kind::Conflict.with(refusal),
+            Refusal::Inequivalent { .. } | Refusal::InUse(_) | Refusal::HashCollision(_) => {
+                Kind::Conflict.with(refusal)
+            }
             Refusal::TooMany { .. } => Kind::Limit.with(refusal),
             Refusal::Stale => Kind::Unavailable.with(refusal),
             _ => Kind::Invalid.with(refusal),
@@ -197,7 +199,7 @@ impl From<mainstem_topics::error::Refused> for Error {
 
 impl From<ErrorCode> for Error {
     fn from(code: ErrorCode) -> Self {
-        let why = match code {
+        let reason = match code {
             ErrorCode::GROUP_ID_NOT_FOUND => "group not found",
             ErrorCode::GROUP_AUTHORIZATION_FAILED => "permission denied",
             ErrorCode::NON_EMPTY_GROUP => "the group has members: stop its consumers first",
@@ -206,6 +208,6 @@ impl From<ErrorCode> for Error {
             }
             _ => "",
         };
-        (code, why.to_owned()).into()
+        (code, reason.to_owned()).into()
     }
 }

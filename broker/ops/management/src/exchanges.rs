@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mainstem_core::auth::{Actor, Role};
-use mainstem_exchanges::{self as topology, Destination, Link, Place, Topology};
-use mainstem_queues::operations::{self, Asker};
+use mainstem_exchanges::{self as topology, Destination, Link, RowRef, Topology};
+use mainstem_queues::operations::{self, QueueRequester};
 use mainstem_queues::permissions;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -13,11 +13,11 @@ use wire_amqp::Table;
 
 use crate::calls::READ_TIMEOUT;
 use crate::model::{Binding, BindingFilter, DestinationType, Exchange, ListQuery, Page};
-use crate::queues::named;
+use crate::queues::require_name;
 use crate::{Error, Kind, Result, Service, table};
 
 /// Number of bindings read per lock acquisition.
-const STEP: usize = 2_048;
+const BINDINGS_PER_READ: usize = 2_048;
 
 impl Service {
     /// The account's exchanges and bindings, with all confirmed changes.
@@ -50,19 +50,19 @@ impl Service {
 
     /// Lists exchanges, except the default exchange.
     pub async fn exchanges(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Exchange>> {
-        let (by_type, matcher) = (query.key(&["name", "type"])? == "type", query.matcher());
+        let (by_type, matcher) = (query.sort_key(&["name", "type"])? == "type", query.matcher());
         let (topology, missing) = self.known_topology(actor).await?;
         let mut all = topology.exchanges();
         all.retain(|(name, _)| matcher.matches(name));
         let total = all.len();
-        query.lead(&mut all, |one, other| {
-            query.direct(
+        query.sort_and_truncate(&mut all, |one, other| {
+            query.apply_direction(
                 (by_type.then_some(&one.1.kind), &one.0).cmp(&(by_type.then_some(&other.1.kind), &other.0)),
             )
         });
         Ok(Page {
             items: query
-                .cut(all)
+                .take_page(all)
                 .into_iter()
                 .map(|(name, found)| exchange(&name, found))
                 .collect(),
@@ -78,7 +78,7 @@ impl Service {
     /// Creates an exchange. Succeeds if an equivalent one exists.
     pub async fn create_exchange(&self, actor: &Actor, new: &Exchange) -> Result<()> {
         let work = async {
-            let name = named(&new.name)?;
+            let name = require_name(&new.name)?;
             let exchange = topology::Exchange {
                 kind: new.kind.as_str().into(),
                 durable: new.durable,
@@ -100,7 +100,7 @@ impl Service {
     pub async fn delete_exchange(&self, actor: &Actor, name: &str, if_unused: bool) -> Result<()> {
         let work = async {
             // In AMQP, deleting a missing exchange succeeds. Report it here, because an operator has probably mistyped the name.
-            self.exchange(actor, named(name)?).await?;
+            self.exchange(actor, require_name(name)?).await?;
             Ok(self
                 .store()?
                 .queues
@@ -119,10 +119,10 @@ impl Service {
         filter: &BindingFilter,
     ) -> Result<Page<Binding>> {
         let (by_source, matcher) = (
-            query.key(&["source", "destination"])? == "source",
+            query.sort_key(&["source", "destination"])? == "source",
             query.matcher(),
         );
-        let is_wanted = |(_, found): &(Place, topology::Binding)| {
+        let is_wanted = |(_, found): &(RowRef, topology::Binding)| {
             filter
                 .source
                 .as_deref()
@@ -139,28 +139,28 @@ impl Service {
                     || matcher.matches(&String::from_utf8_lossy(&found.key)))
         };
         let (topology, missing) = self.known_topology(actor).await?;
-        let (mut all, mut step) = (Vec::new(), topology.bindings(None, STEP));
+        let (mut all, mut step) = (Vec::new(), topology.bindings(None, BINDINGS_PER_READ));
         while let Some(&(last, _)) = step.last() {
             all.extend(step.into_iter().filter(is_wanted));
             tokio::task::yield_now().await;
-            step = topology.bindings(Some(last), STEP);
+            step = topology.bindings(Some(last), BINDINGS_PER_READ);
         }
         let total = all.len();
-        query.lead(&mut all, |(place, one), (other_place, other)| {
+        query.sort_and_truncate(&mut all, |(row_ref, one), (other_row_ref, other)| {
             let (source, destination) = (
                 one.source.cmp(&other.source),
                 one.destination.cmp(&other.destination),
             );
             query
-                .direct(if by_source {
+                .apply_direction(if by_source {
                     source.then(destination)
                 } else {
                     destination.then(source)
                 })
-                .then(place.cmp(other_place))
+                .then(row_ref.cmp(other_row_ref))
         });
         Ok(Page {
-            items: query.cut(all).iter().map(binding).collect(),
+            items: query.take_page(all).iter().map(binding).collect(),
             total,
             missing,
         })
@@ -227,7 +227,7 @@ impl Service {
     /// Checks that a destination queue exists and is not exclusive.
     async fn check_destination(&self, actor: &Actor, link: Link<'_>) -> Result<()> {
         if let Destination::Queue(queue) = link.destination {
-            Asker::operator(actor.principal())
+            QueueRequester::operator(actor.principal())
                 .find(&self.store()?.backend, queue)
                 .await?;
         }
@@ -238,11 +238,11 @@ impl Service {
 impl Binding {
     pub(crate) fn link(&self) -> Result<Link<'_>> {
         let destination = match self.destination_type {
-            DestinationType::Queue => Destination::Queue(named(&self.destination)?),
-            DestinationType::Exchange => Destination::Exchange(named(&self.destination)?),
+            DestinationType::Queue => Destination::Queue(require_name(&self.destination)?),
+            DestinationType::Exchange => Destination::Exchange(require_name(&self.destination)?),
         };
         Ok(Link {
-            source: named(&self.source)?,
+            source: require_name(&self.source)?,
             destination,
             key: Some(self.routing_key.as_bytes()),
         })
@@ -253,13 +253,13 @@ impl Binding {
     }
 }
 
-fn find(topology: &Topology, id: &str) -> Option<(Place, topology::Binding)> {
+fn find(topology: &Topology, id: &str) -> Option<(RowRef, topology::Binding)> {
     let (source, row) = id.split_once('-')?;
     let (source, row): (u64, u64) = (source.parse().ok()?, row.parse().ok()?);
     let next = topology
         .bindings(Some((source, row.checked_sub(1)?).into()), 1)
         .pop();
-    next.filter(|(place, _)| *place == Place::from((source, row)))
+    next.filter(|(row_ref, _)| *row_ref == RowRef::from((source, row)))
 }
 
 fn encode(arguments: &BTreeMap<String, Value>) -> Result<Vec<u8>> {
@@ -282,8 +282,8 @@ fn exchange(name: &str, found: topology::Exchange) -> Exchange {
     }
 }
 
-pub(crate) fn binding((place, found): &(Place, topology::Binding)) -> Binding {
-    let (source, row): (u64, u64) = (*place).into();
+pub(crate) fn binding((row_ref, found): &(RowRef, topology::Binding)) -> Binding {
+    let (source, row): (u64, u64) = (*row_ref).into();
     Binding {
         id: format!("{source}-{row}"),
         source: found.source.to_string(),

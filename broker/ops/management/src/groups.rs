@@ -9,47 +9,47 @@ use serde::{Deserialize, Serialize};
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::DeleteGroupsRequest;
 
-use crate::calls::{NodeCall, Survey};
+use crate::calls::{ClusterQuery, NodeCall};
 use crate::model::{Group, GroupPartition, ListQuery, Page, U64};
 use crate::{Error, Result, Service};
 
-const STREAM: &str = reserved::KAFKA_OFFSETS;
+const OFFSETS_STREAM: &str = reserved::KAFKA_OFFSETS;
 
 impl Service {
     /// Lists consumer groups. Topics that the actor may neither read nor write are omitted from each group.
     pub async fn groups(&self, actor: &Actor, query: &ListQuery, topic: Option<&str>) -> Result<Page<Group>> {
-        let (by_lag, matcher, mut survey) = (
-            query.key(&["name", "lag"])? == "lag",
+        let (by_lag, matcher, mut cluster) = (
+            query.sort_key(&["name", "lag"])? == "lag",
             query.matcher(),
-            self.survey()?,
+            self.cluster_query()?,
         );
-        let mut groups = self.committed(&mut survey, actor, None).await?;
+        let mut groups = self.committed(&mut cluster, actor, None).await?;
         groups.retain(|group| {
             matcher.matches(&group.name)
                 && topic.is_none_or(|wanted| group.topics.iter().any(|topic| topic == wanted))
         });
         let total = groups.len();
         if by_lag {
-            self.add_lag(&mut survey, actor, &mut groups).await?;
-            groups.sort_by(|one, other| query.direct(one.lag.cmp(&other.lag)));
-            groups = query.cut(groups);
+            self.add_lag(&mut cluster, actor, &mut groups).await?;
+            groups.sort_by(|one, other| query.apply_direction(one.lag.cmp(&other.lag)));
+            groups = query.take_page(groups);
         } else {
-            groups.sort_by(|one, other| query.direct(one.name.cmp(&other.name)));
-            groups = query.cut(groups);
-            self.add_lag(&mut survey, actor, &mut groups).await?;
+            groups.sort_by(|one, other| query.apply_direction(one.name.cmp(&other.name)));
+            groups = query.take_page(groups);
+            self.add_lag(&mut cluster, actor, &mut groups).await?;
         }
         groups.iter_mut().for_each(|group| group.partitions.clear());
         Ok(Page {
             items: groups,
             total,
-            missing: survey.missing,
+            missing: cluster.missing,
         })
     }
 
     pub async fn group(&self, actor: &Actor, name: &str) -> Result<Group> {
-        let mut survey = self.survey()?;
-        let mut groups = self.committed(&mut survey, actor, Some(name)).await?;
-        self.add_lag(&mut survey, actor, &mut groups).await?;
+        let mut cluster = self.cluster_query()?;
+        let mut groups = self.committed(&mut cluster, actor, Some(name)).await?;
+        self.add_lag(&mut cluster, actor, &mut groups).await?;
         if let Some(group) = groups.pop() {
             return Ok(group);
         }
@@ -59,11 +59,11 @@ impl Service {
             name: Some(name.to_owned()),
         };
         let store = self.store()?;
-        if !survey.missing.is_empty()
-            && let Ok(stream) = store.streams.find(&call.account, STREAM)
-            && !self.ask_leader(&stream, &call).await?.is_empty()
+        if !cluster.missing.is_empty()
+            && let Ok(stream) = store.streams.find(&call.account, OFFSETS_STREAM)
+            && !self.call_leader(&stream, &call).await?.is_empty()
         {
-            return Err(survey.not_found("group", name));
+            return Err(cluster.not_found("group", name));
         }
         Err(Error::not_found("group", name))
     }
@@ -83,9 +83,9 @@ impl Service {
             };
             let stream = store
                 .streams
-                .find(account, STREAM)
+                .find(account, OFFSETS_STREAM)
                 .map_err(|_| Error::not_found("group", name))?;
-            self.ask_leader(
+            self.call_leader(
                 &stream,
                 &Delete {
                     account: account.clone(),
@@ -102,12 +102,12 @@ impl Service {
 
     async fn committed(
         &self,
-        survey: &mut Survey<'_>,
+        cluster: &mut ClusterQuery<'_>,
         actor: &Actor,
         name: Option<&str>,
     ) -> Result<Vec<Group>> {
-        let replies = survey
-            .ask(&List {
+        let replies = cluster
+            .call_all(&List {
                 account: actor.account().name.clone(),
                 name: name.map(str::to_owned),
             })
@@ -118,38 +118,56 @@ impl Service {
         );
         let scope = store.topics.scope(actor.principal());
         for group in &mut groups {
-            let mut topics: BTreeSet<_> = group.partitions.iter().map(|of| of.topic.clone()).collect();
+            let mut topics: BTreeSet<_> = group
+                .partitions
+                .iter()
+                .map(|partition| partition.topic.clone())
+                .collect();
             topics.retain(|topic| scope.topic(topic).is_some_and(|topic| scope.may_see(&topic)));
-            group.partitions.retain(|of| topics.contains(&of.topic));
+            group
+                .partitions
+                .retain(|partition| topics.contains(&partition.topic));
             group.consumed = U64(group
                 .partitions
                 .iter()
-                .map(|of| of.offset.0)
+                .map(|partition| partition.offset.0)
                 .fold(0, u64::saturating_add));
             group.topics = topics.into_iter().collect();
         }
         Ok(groups)
     }
 
-    async fn add_lag(&self, survey: &mut Survey<'_>, actor: &Actor, groups: &mut [Group]) -> Result<()> {
+    async fn add_lag(
+        &self,
+        cluster: &mut ClusterQuery<'_>,
+        actor: &Actor,
+        groups: &mut [Group],
+    ) -> Result<()> {
         let store = self.store()?;
-        let id =
-            |of: &GroupPartition| store.partition_id(&actor.account().name, &of.topic, of.partition as u32);
+        let id = |partition: &GroupPartition| {
+            store.partition_id(
+                &actor.account().name,
+                &partition.topic,
+                partition.partition as u32,
+            )
+        };
         let ids: BTreeSet<_> = groups
             .iter()
             .flat_map(|group| &group.partitions)
             .map(id)
             .collect();
-        let figures = survey.figures(Vec::from_iter(ids)).await;
+        let by_stream = cluster.fetch_stats(Vec::from_iter(ids)).await;
         for group in groups {
-            for of in &mut group.partitions {
-                of.end_offset = figures.stats(id(of)).map(|stats| stats.last_sequence);
-                of.lag = of.end_offset.map(|end| end.0.saturating_sub(of.offset.0));
+            for partition in &mut group.partitions {
+                partition.end_offset = by_stream.stats(id(partition)).map(|stats| stats.last_sequence);
+                partition.lag = partition
+                    .end_offset
+                    .map(|end| end.0.saturating_sub(partition.offset.0));
             }
             group.lag = group
                 .partitions
                 .iter()
-                .try_fold(0_u64, |sum, of| Some(sum.saturating_add(of.lag?)));
+                .try_fold(0_u64, |sum, partition| Some(sum.saturating_add(partition.lag?)));
         }
         Ok(())
     }
@@ -179,10 +197,10 @@ impl NodeCall for List {
 }
 
 fn group(found: GroupLag) -> Group {
-    let partitions = found.partitions.into_iter().map(|of| GroupPartition {
-        topic: of.topic,
-        partition: of.partition,
-        offset: U64(of.offset as u64),
+    let partitions = found.partitions.into_iter().map(|partition| GroupPartition {
+        topic: partition.topic,
+        partition: partition.partition,
+        offset: U64(partition.offset as u64),
         end_offset: None,
         lag: None,
     });

@@ -13,7 +13,7 @@ use mainstem_streams::{Error, Streams};
 use parking_lot::Mutex;
 
 /// The name of the call for one chunk. Its request is `[ID, offset]`.
-pub(crate) const CHUNK: &str = "reply.chunk";
+pub(crate) const CHUNK_CALL: &str = "reply.chunk";
 const CHUNK_BYTES: usize = 256 << 10;
 /// How long an unfetched reply is kept, in case the caller has gone away.
 const LIFETIME: Duration = Duration::from_secs(10);
@@ -24,15 +24,15 @@ pub(crate) struct LargeReplies(Arc<Mutex<HashMap<u64, Bytes>>>);
 impl LargeReplies {
     /// Returns the bytes to send: a small reply itself, which is a JSON object, or `[ID, length]` for a large one, which is
     /// stored for fetching.
-    pub(crate) fn offer(&self, reply: Bytes) -> Bytes {
+    pub(crate) fn inline_or_store(&self, reply: Bytes) -> Bytes {
         if reply.len() <= CHUNK_BYTES {
             return reply;
         }
-        let (id, length, held) = (rand::random::<u64>(), reply.len(), Arc::clone(&self.0));
-        held.lock().insert(id, reply);
+        let (id, length, stored) = (rand::random::<u64>(), reply.len(), Arc::clone(&self.0));
+        stored.lock().insert(id, reply);
         tokio::spawn(async move {
             tokio::time::sleep(LIFETIME).await;
-            held.lock().remove(&id);
+            stored.lock().remove(&id);
         });
         format!("[{id},{length}]").into()
     }
@@ -40,13 +40,13 @@ impl LargeReplies {
     /// Returns one chunk of a stored reply. The reply is released with its last chunk.
     pub(crate) fn chunk(&self, request: &[u8]) -> Option<Bytes> {
         let (id, offset): (u64, usize) = serde_json::from_slice(request).ok()?;
-        let mut held = self.0.lock();
-        let mut rest = held
+        let mut stored = self.0.lock();
+        let mut rest = stored
             .get(&id)
             .filter(|reply| offset < reply.len())?
             .slice(offset..);
         if rest.len() <= CHUNK_BYTES {
-            held.remove(&id);
+            stored.remove(&id);
         }
         rest.truncate(CHUNK_BYTES);
         Some(rest)
@@ -62,7 +62,7 @@ pub(crate) async fn fetch(streams: &Streams, node: u64, request: &Request) -> Re
     let mut reply = Vec::new();
     while reply.len() < length {
         let request = Request {
-            name: CHUNK.to_owned(),
+            name: CHUNK_CALL.to_owned(),
             json: format!("[{id},{}]", reply.len()).into(),
         };
         reply.extend_from_slice(&streams.call_if_upgraded(node, &request).await?.json);

@@ -21,13 +21,13 @@ impl Matcher {
                 .as_bytes()
                 .windows(wanted.len())
                 .any(|part| part.eq_ignore_ascii_case(wanted)),
-            _ => fold(text).contains(&self.0),
+            _ => fold_case(text).contains(&self.0),
         }
     }
 }
 
 /// Lowercases each character independently. `str::to_lowercase` depends on a letter's position in its word.
-fn fold(text: &str) -> String {
+fn fold_case(text: &str) -> String {
     text.chars().flat_map(char::to_lowercase).collect()
 }
 
@@ -40,11 +40,11 @@ impl ListQuery {
     }
 
     pub(crate) fn matcher(&self) -> Matcher {
-        Matcher(fold(&self.search))
+        Matcher(fold_case(&self.search))
     }
 
     /// Returns the requested sort key, which must be one of `keys`. Defaults to the first.
-    pub(crate) fn key(&self, keys: &[&'static str]) -> Result<&'static str> {
+    pub(crate) fn sort_key(&self, keys: &[&'static str]) -> Result<&'static str> {
         let wanted = self.sort.strip_prefix('-').unwrap_or(&self.sort);
         let key = keys
             .iter()
@@ -60,7 +60,7 @@ impl ListQuery {
     }
 
     /// Applies the requested sort direction to an ascending comparison.
-    pub(crate) fn direct(&self, ordering: Ordering) -> Ordering {
+    pub(crate) fn apply_direction(&self, ordering: Ordering) -> Ordering {
         if self.is_descending() {
             ordering.reverse()
         } else {
@@ -74,7 +74,7 @@ impl ListQuery {
 
     /// Sorts `items` and keeps those up to the end of the requested page, which is all that one node can contribute to a merged
     /// list.
-    pub(crate) fn lead<T>(&self, items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
+    pub(crate) fn sort_and_truncate<T>(&self, items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
         if items.len() > self.end() {
             items.select_nth_unstable_by(self.end(), &compare);
             items.truncate(self.end());
@@ -83,7 +83,7 @@ impl ListQuery {
     }
 
     /// Returns the requested page of a sorted list.
-    pub(crate) fn cut<T>(&self, items: Vec<T>) -> Vec<T> {
+    pub(crate) fn take_page<T>(&self, items: Vec<T>) -> Vec<T> {
         items.into_iter().take(self.end()).skip(self.offset).collect()
     }
 }
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_the_lead_of_each_node_gives_the_page_of_the_whole() {
+    fn merging_truncated_node_lists_gives_the_global_page() {
         for (offset, limit) in [(0, 0), (0, 7), (13, 5), (95, 10), (usize::MAX, 3)] {
             let query = ListQuery {
                 offset,
@@ -117,12 +117,12 @@ mod tests {
             let mut merged = Vec::new();
             for node in [0..10, 10..70, 70..101] {
                 let mut items: Vec<u32> = node.map(|n| n * 37 % 101).collect();
-                query.lead(&mut items, u32::cmp);
+                query.sort_and_truncate(&mut items, u32::cmp);
                 merged.extend(items);
             }
-            query.lead(&mut merged, u32::cmp);
+            query.sort_and_truncate(&mut merged, u32::cmp);
             assert_eq!(
-                query.cut(merged),
+                query.take_page(merged),
                 Vec::from_iter((0..101_u32).skip(offset).take(limit))
             );
         }

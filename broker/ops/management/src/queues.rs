@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use mainstem_core::auth::{Actor, Role};
-use mainstem_queues::operations::{self, Asker};
+use mainstem_queues::operations::{self, QueueRequester};
 use mainstem_queues::{
-    Arguments, Life, Policy, PolicyError, Value as Argument, VhostError, Wish, permissions,
+    Arguments, Lifetime, Policy, PolicyError, QueueDeclaration, Value as Argument, VhostError, permissions,
 };
 use mainstem_streams::config::StreamConfig;
 use serde_json::Value;
 
-use crate::catalog::{Class, Entry, Figures};
+use crate::catalog::{Entry, EntryClass, StatsByStream};
 use crate::model::{ListQuery, NewQueue, Page, Queue};
 use crate::{Error, Kind, Result, Service};
 
@@ -28,7 +28,7 @@ impl Service {
         self.list_entries(
             actor,
             query,
-            |entry| entry.class == Class::Queue && is_wanted(&entry.name),
+            |entry| entry.class == EntryClass::Queue && is_wanted(&entry.name),
             queue,
         )
         .await
@@ -39,16 +39,20 @@ impl Service {
             .store()?
             .entry(actor, &mainstem_queues::stream_of(name), ("queue", name))
             .await?;
-        Ok(queue(&entry, &self.figures_of(&entry).await?))
+        Ok(queue(&entry, &self.fetch_entry_stats(&entry).await?))
     }
 
     /// Creates a queue. Succeeds if an equivalent one exists.
     pub async fn create_queue(&self, actor: &Actor, new: &NewQueue) -> Result<()> {
         let work = async {
-            let wish = wish(new)?;
-            permissions::declare_queue(actor.principal(), &wish)?;
-            operations::declare_queue(&Asker::operator(actor.principal()), &self.store()?.backend, &wish)
-                .await?;
+            let declaration = declaration_of(new)?;
+            permissions::declare_queue(actor.principal(), &declaration)?;
+            operations::declare_queue(
+                &QueueRequester::operator(actor.principal()),
+                &self.store()?.backend,
+                &declaration,
+            )
+            .await?;
             Ok(())
         };
         actor
@@ -59,11 +63,13 @@ impl Service {
     /// Removes the ready messages, and returns their number.
     pub async fn purge_queue(&self, actor: &Actor, name: &str) -> Result<u64> {
         let work = async {
-            permissions::read_queue(actor.principal(), named(name)?)?;
-            Ok(
-                operations::purge_queue(&Asker::operator(actor.principal()), &self.store()?.backend, name)
-                    .await?,
+            permissions::read_queue(actor.principal(), require_name(name)?)?;
+            Ok(operations::purge_queue(
+                &QueueRequester::operator(actor.principal()),
+                &self.store()?.backend,
+                name,
             )
+            .await?)
         };
         actor.change(Role::Operator, "queue.purge", name, work).await
     }
@@ -77,11 +83,11 @@ impl Service {
         if_empty: bool,
     ) -> Result<u64> {
         let work = async {
-            permissions::delete_queue(actor.principal(), &Wish::named(named(name)?))?;
-            let (store, asker) = (self.store()?, Asker::operator(actor.principal()));
+            permissions::delete_queue(actor.principal(), &QueueDeclaration::named(require_name(name)?))?;
+            let (store, requester) = (self.store()?, QueueRequester::operator(actor.principal()));
             // In AMQP, deleting a missing queue succeeds. Report it here, because an operator has probably mistyped the name.
-            asker.find(&store.backend, name).await?;
-            Ok(operations::delete_queue(&asker, &store.backend, name, (if_unused, if_empty)).await?)
+            requester.find(&store.backend, name).await?;
+            Ok(operations::delete_queue(&requester, &store.backend, name, (if_unused, if_empty)).await?)
         };
         actor
             .change(Role::Administrator, "queue.delete", name, work)
@@ -95,21 +101,21 @@ impl Service {
     pub async fn set_policy(&self, actor: &Actor, policy: Policy) -> Result<()> {
         let name = policy.name.clone();
         let work = async {
-            let (queues, who) = (Arc::clone(&self.store()?.queues), actor.principal().clone());
-            finish(async move { queues.set_policy(&who, &policy).await }).await
+            let (queues, principal) = (Arc::clone(&self.store()?.queues), actor.principal().clone());
+            run_detached(async move { queues.set_policy(&principal, &policy).await }).await
         };
         actor.change(Role::Administrator, "policy.set", &name, work).await
     }
 
     pub async fn delete_policy(&self, actor: &Actor, name: &str) -> Result<()> {
         let work = async {
-            let (queues, who, owned) = (
+            let (queues, principal, owned) = (
                 Arc::clone(&self.store()?.queues),
                 actor.principal().clone(),
-                named(name)?.to_owned(),
+                require_name(name)?.to_owned(),
             );
-            let was_there = finish(async move { queues.remove_policy(&who, &owned).await }).await?;
-            was_there
+            let existed = run_detached(async move { queues.remove_policy(&principal, &owned).await }).await?;
+            existed
                 .then_some(())
                 .ok_or_else(|| Error::not_found("policy", name))
         };
@@ -140,7 +146,7 @@ impl Service {
 }
 
 /// Runs a policy change in its own task, so that it reaches all its queues even if the request times out.
-async fn finish<T: Send + 'static>(
+async fn run_detached<T: Send + 'static>(
     work: impl Future<Output = Result<T, PolicyError>> + Send + 'static,
 ) -> Result<T> {
     tokio::spawn(work)
@@ -153,35 +159,35 @@ async fn finish<T: Send + 'static>(
         })
 }
 
-pub(crate) fn named(name: &str) -> Result<&str> {
+pub(crate) fn require_name(name: &str) -> Result<&str> {
     Some(name)
         .filter(|name| !name.is_empty())
         .ok_or_else(|| Kind::Invalid.with("name is missing"))
 }
 
-pub(crate) fn wish(new: &NewQueue) -> Result<Wish> {
+pub(crate) fn declaration_of(new: &NewQueue) -> Result<QueueDeclaration> {
     let given = new
         .arguments
         .iter()
         .map(|(name, value)| (name, Argument::from(value)));
-    Ok(Wish {
-        name: named(&new.name)?.into(),
-        is_made: true,
-        life: Life {
+    Ok(QueueDeclaration {
+        name: require_name(&new.name)?.into(),
+        create_if_missing: true,
+        lifetime: Lifetime {
             is_transient: !new.durable,
             is_auto_delete: new.auto_delete,
             owner: None,
         },
         arguments: Some(Arguments::new(given).map_err(|error| Kind::Invalid.with(error))?),
-        ..Wish::default()
+        ..QueueDeclaration::default()
     })
 }
 
 /// Describes a queue from its stream configuration, without statistics.
 pub(crate) fn definition(config: &StreamConfig) -> Queue {
     let (life, arguments) = (
-        Life::of_metadata(&config.metadata),
-        Arguments::of_metadata(&config.metadata).unwrap_or_default(),
+        Lifetime::from_metadata(&config.metadata),
+        Arguments::from_metadata(&config.metadata).unwrap_or_default(),
     );
     let json = |value: &Argument| match value {
         Argument::Text(text) => Value::from(&**text),
@@ -209,10 +215,10 @@ pub(crate) fn definition(config: &StreamConfig) -> Queue {
     }
 }
 
-fn queue(Entry { stream, .. }: &Entry, figures: &Figures) -> Queue {
+fn queue(Entry { stream, .. }: &Entry, by_stream: &StatsByStream) -> Queue {
     Queue {
-        stats: figures.stats(stream.id).cloned(),
-        counts: figures.counts(stream.id).cloned(),
+        stats: by_stream.stats(stream.id).cloned(),
+        counts: by_stream.counts(stream.id).cloned(),
         ..definition(&stream.config)
     }
 }

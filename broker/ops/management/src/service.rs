@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use front_clients::Clients;
-use front_common::census::Source;
+use front_common::connection_registry::ConnectionSource;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_mqtt_store::admin::{BridgeStatus, Frontend};
@@ -12,7 +12,7 @@ use mainstem_queues::{Backend, Queues};
 use mainstem_routing::sources::Sources;
 use mainstem_routing::{Republisher, Router};
 use mainstem_storage::Storage;
-use mainstem_streams::{Guest, Streams};
+use mainstem_streams::{ClientOnlyNode, Streams};
 use mainstem_topics::Topics;
 use tokio::runtime::Handle;
 
@@ -29,7 +29,7 @@ pub struct Parts {
     pub max_memory_bytes: u64,
     pub clients: Arc<Clients>,
     pub mqtt: Arc<dyn Frontend>,
-    pub connections: Vec<(Protocol, Source)>,
+    pub connections: Vec<(Protocol, ConnectionSource)>,
 }
 
 /// The parts that exist only while streams are enabled.
@@ -52,7 +52,7 @@ pub struct Service {
     pub(crate) max_memory_bytes: u64,
     pub(crate) clients: Arc<Clients>,
     pub(crate) mqtt: Arc<dyn Frontend>,
-    pub(crate) sources: Vec<(Protocol, Source)>,
+    pub(crate) sources: Vec<(Protocol, ConnectionSource)>,
     pub(crate) bridges: OnceLock<Arc<dyn BridgeStatus>>,
     pub(crate) runtime: Handle,
     /// Random ID that distinguishes this process from the node's earlier ones, which used the same connection numbers.
@@ -101,8 +101,8 @@ impl Service {
     }
 
     /// Serves node calls on a client-only node, which has no streams but still reports its connections.
-    pub fn serve_as_guest(self: &Arc<Self>, guest: &Guest) {
-        guest.serve_call(self, calls::serve);
+    pub fn serve_as_client_only(self: &Arc<Self>, client_only: &ClientOnlyNode) {
+        client_only.serve_call(self, calls::serve);
     }
 
     pub(crate) fn store(&self) -> Result<Arc<Store>> {

@@ -6,23 +6,23 @@ use std::time::Duration;
 
 use mainstem_core::auth::{Actor, Role};
 use mainstem_core::reserved;
-use mainstem_mqtt_store::admin::shown::{Shown, State};
+use mainstem_mqtt_store::admin::client_info::{ClientInfo, State};
 use mainstem_mqtt_store::admin::{directory, kick};
 use serde::{Deserialize, Serialize};
 
-use crate::calls::{NodeCall, Survey};
+use crate::calls::{ClusterQuery, NodeCall};
 use crate::connections::{Id, may_disconnect};
 use crate::model::{ListQuery, MqttSession, MqttSubscription, Page};
 use crate::paging::MAX_LIMIT;
 use crate::{Result, Service};
 
-const STREAM: &str = reserved::MQTT_SESSIONS;
+const SESSIONS_STREAM: &str = reserved::MQTT_SESSIONS;
 /// Time budgets for counting backlogs: for a page of sessions, and for a single session.
-const COUNTING: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
+const BACKLOG_COUNT_BUDGETS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
 
 /// Sorted client IDs, each with whether it is connected.
 #[derive(Default)]
-pub(crate) struct Directory {
+pub(crate) struct SessionDirectory {
     names: Vec<(String, bool)>,
     missing: Vec<String>,
 }
@@ -34,27 +34,29 @@ impl Service {
         query: &ListQuery,
         connected: Option<bool>,
     ) -> Result<Page<MqttSession>> {
-        query.key(&["name"])?;
-        let (account, matcher, mut survey) = (&actor.account().name, query.matcher(), self.survey()?);
-        let directory = self.session_directory(&mut survey, account).await;
+        query.sort_key(&["name"])?;
+        let (account, matcher, mut cluster) = (&actor.account().name, query.matcher(), self.cluster_query()?);
+        let directory = self.session_directory(&mut cluster, account).await;
         let mut names: Vec<_> = directory
             .names
             .iter()
-            .filter(|(name, is)| connected.is_none_or(|wanted| wanted == *is) && matcher.matches(name))
+            .filter(|(name, is_connected)| {
+                connected.is_none_or(|wanted| wanted == *is_connected) && matcher.matches(name)
+            })
             .collect();
         if query.is_descending() {
             names.reverse();
         }
         let (total, mut items) = (names.len(), Vec::new());
-        for some in query.cut(names).chunks(MAX_LIMIT) {
+        for batch in query.take_page(names).chunks(MAX_LIMIT) {
             let call = Describe {
                 account: account.clone(),
-                names: some.iter().map(|(name, _)| name.clone()).collect(),
+                names: batch.iter().map(|(name, _)| name.clone()).collect(),
                 in_full: false,
             };
-            items.extend(call.gather(&mut survey).await);
+            items.extend(call.gather(&mut cluster).await);
         }
-        let mut missing = [survey.missing, directory.missing.clone()].concat();
+        let mut missing = [cluster.missing, directory.missing.clone()].concat();
         missing.sort();
         missing.dedup();
         Ok(Page {
@@ -65,34 +67,34 @@ impl Service {
     }
 
     pub async fn mqtt_session(&self, actor: &Actor, name: &str) -> Result<MqttSession> {
-        let (mut survey, call) = (
-            self.survey()?,
+        let (mut cluster, call) = (
+            self.cluster_query()?,
             Describe {
                 account: actor.account().name.clone(),
                 names: vec![name.to_owned()],
                 in_full: true,
             },
         );
-        call.gather(&mut survey)
+        call.gather(&mut cluster)
             .await
             .pop()
-            .ok_or_else(|| survey.not_found("MQTT session", name))
+            .ok_or_else(|| cluster.not_found("MQTT session", name))
     }
 
     /// Disconnects the client and discards its session. Its will is published.
     pub async fn delete_mqtt_session(&self, actor: &Actor, name: &str) -> Result<()> {
         let work = async {
             may_disconnect(actor.principal())?;
-            let (account, mut survey) = (&actor.account().name, self.survey()?);
+            let (account, mut cluster) = (&actor.account().name, self.cluster_query()?);
             let end = End {
                 account: account.clone(),
                 name: name.to_owned(),
                 is_stored: false,
             };
-            let mut was_there = survey.ask(&end).await.contains(&true);
-            if let Ok(stream) = self.store()?.streams.find(account, STREAM) {
-                was_there |= self
-                    .ask_leader(
+            let mut existed = cluster.call_all(&end).await.contains(&true);
+            if let Ok(stream) = self.store()?.streams.find(account, SESSIONS_STREAM) {
+                existed |= self
+                    .call_leader(
                         &stream,
                         &End {
                             is_stored: true,
@@ -101,23 +103,27 @@ impl Service {
                     )
                     .await?;
             }
-            self.caches.sessions.forget(account);
-            was_there
+            self.caches.sessions.invalidate(account);
+            existed
                 .then_some(())
-                .ok_or_else(|| survey.not_found("MQTT session", name))
+                .ok_or_else(|| cluster.not_found("MQTT session", name))
         };
         actor
             .change(Role::Administrator, "mqtt_session.delete", name, work)
             .await
     }
 
-    async fn session_directory(&self, survey: &mut Survey<'_>, account: &str) -> Arc<Directory> {
+    async fn session_directory(
+        &self,
+        cluster: &mut ClusterQuery<'_>,
+        account: &str,
+    ) -> Arc<SessionDirectory> {
         if let Some(directory) = self.caches.sessions.get(account) {
             return directory;
         }
         let mut names = Vec::new();
-        for (connected, stored) in survey
-            .ask(&Ids {
+        for (connected, stored) in cluster
+            .call_all(&Ids {
                 account: account.to_owned(),
             })
             .await
@@ -131,12 +137,12 @@ impl Service {
         }
         names.sort_by(|one, other| one.0.cmp(&other.0).then(other.1.cmp(&one.1)));
         names.dedup_by(|later, first| later.0 == first.0);
-        self.caches.sessions.offer(
+        self.caches.sessions.insert_if_large(
             account,
             names.len(),
-            Directory {
+            SessionDirectory {
                 names,
-                missing: survey.missing.clone(),
+                missing: cluster.missing.clone(),
             },
         )
     }
@@ -169,8 +175,8 @@ pub(crate) struct Describe {
 }
 
 impl Describe {
-    async fn gather(&self, survey: &mut Survey<'_>) -> Vec<MqttSession> {
-        let mut found: Vec<_> = survey.ask(self).await.into_iter().flatten().collect();
+    async fn gather(&self, cluster: &mut ClusterQuery<'_>) -> Vec<MqttSession> {
+        let mut found: Vec<_> = cluster.call_all(self).await.into_iter().flatten().collect();
         // Sort connected sessions last, so that their live state replaces the stored record.
         found.sort_by_key(|session| session.connected);
         let mut found: HashMap<_, _> = found
@@ -192,38 +198,38 @@ impl NodeCall for Describe {
             &account,
             &self.names,
             self.in_full,
-            COUNTING[usize::from(self.in_full)],
+            BACKLOG_COUNT_BUDGETS[usize::from(self.in_full)],
         )
         .await?;
-        Ok(found.into_iter().map(|shown| session(service, shown)).collect())
+        Ok(found.into_iter().map(|client| session(service, client)).collect())
     }
 }
 
-fn session(service: &Service, shown: Shown) -> MqttSession {
+fn session(service: &Service, client: ClientInfo) -> MqttSession {
     let (connected, subscriptions) = (
-        shown.state == State::Connected,
-        shown.subscriptions_list.into_iter().flatten(),
+        client.state == State::Connected,
+        client.subscriptions_list.into_iter().flatten(),
     );
     MqttSession {
-        name: shown.client_id,
+        name: client.client_id,
         connected,
         node: connected.then(|| service.node_name.clone()),
-        connection: shown
+        connection: client
             .connection
             .map(|number| Id(service.process, number).to_string()),
-        user: shown.user,
-        address: shown.address,
-        version: shown.protocol.map(str::to_owned),
-        since: shown.since,
-        expiry_seconds: shown.expiry_s,
-        will_topic: shown.will_topic,
-        subscriptions: shown.subscriptions,
-        inflight: shown.inflight,
-        backlog: shown.waiting.map(|stored| stored + shown.queued as u64),
+        user: client.user,
+        address: client.address,
+        version: client.protocol.map(str::to_owned),
+        since: client.since,
+        expiry_seconds: client.expiry_s,
+        will_topic: client.will_topic,
+        subscriptions: client.subscriptions,
+        inflight: client.inflight,
+        backlog: client.waiting.map(|stored| stored + client.queued as u64),
         subscription_list: subscriptions
-            .map(|of| MqttSubscription {
-                filter: of.filter,
-                qos: of.qos,
+            .map(|subscription| MqttSubscription {
+                filter: subscription.filter,
+                qos: subscription.qos,
             })
             .collect(),
     }
@@ -243,10 +249,10 @@ impl NodeCall for End {
 
     async fn run(self, service: &Service) -> Result<bool> {
         let account = service.node.accounts.get_or_create(&self.account);
-        service.caches.sessions.forget(&self.account);
+        service.caches.sessions.invalidate(&self.account);
         match (self.is_stored, service.mqtt.store()) {
             (false, _) => Ok(service.mqtt.cut(account.id, &self.name, true).await > 0),
-            (true, Some(store)) => Ok(kick::forget(&store, &account, &self.name).await?),
+            (true, Some(store)) => Ok(kick::delete_session(&store, &account, &self.name).await?),
             (true, None) => Ok(false),
         }
     }

@@ -5,7 +5,7 @@ use mainstem_core::auth::{Actor, Role};
 use mainstem_streams::config::{Retention, Storage, StreamConfig};
 use serde_json::{Value, json};
 
-use crate::catalog::{Class, Entry, Figures};
+use crate::catalog::{Entry, EntryClass, StatsByStream};
 use crate::model::{Bucket, BucketKind, ListQuery, NewBucket, NewStream, Page, Stream, U64, time};
 use crate::{Error, Kind, Result, Service};
 
@@ -32,14 +32,15 @@ impl Service {
         query: &ListQuery,
         with_internal: bool,
     ) -> Result<Page<Stream>> {
-        let is_wanted =
-            |entry: &Entry| entry.class == Class::Stream || (with_internal && entry.class == Class::Internal);
+        let is_wanted = |entry: &Entry| {
+            entry.class == EntryClass::Stream || (with_internal && entry.class == EntryClass::Internal)
+        };
         self.list_entries(actor, query, is_wanted, stream).await
     }
 
     pub async fn stream(&self, actor: &Actor, name: &str) -> Result<Stream> {
         let entry = self.store()?.entry(actor, name, ("stream", name)).await?;
-        Ok(stream(&entry, &self.figures_of(&entry).await?))
+        Ok(stream(&entry, &self.fetch_entry_stats(&entry).await?))
     }
 
     pub async fn create_stream(&self, actor: &Actor, new: &NewStream) -> Result<()> {
@@ -53,11 +54,11 @@ impl Service {
             "max_age": nanoseconds(new.max_age_seconds),
         });
         let work = async {
-            match Class::of(&StreamConfig {
+            match EntryClass::of(&StreamConfig {
                 name: new.name.as_str().into(),
                 ..StreamConfig::default()
             }) {
-                Class::Stream => self.create(actor, &new.name, new.replicas, config).await,
+                EntryClass::Stream => self.create(actor, &new.name, new.replicas, config).await,
                 _ => Err(Kind::Invalid.with(format!("stream name {:?} has a reserved prefix", new.name))),
             }
         };
@@ -72,7 +73,7 @@ impl Service {
                 Role::Operator,
                 "stream.purge",
                 name,
-                self.remove(actor, "PURGE", Class::Stream, name),
+                self.remove(actor, "PURGE", EntryClass::Stream, name),
             )
             .await
     }
@@ -83,7 +84,7 @@ impl Service {
                 Role::Administrator,
                 "stream.delete",
                 name,
-                self.remove(actor, "DELETE", Class::Stream, name),
+                self.remove(actor, "DELETE", EntryClass::Stream, name),
             )
             .await
             .map(drop)
@@ -93,7 +94,7 @@ impl Service {
         self.list_entries(
             actor,
             query,
-            |entry| matches!(entry.class, Class::Bucket(_)),
+            |entry| matches!(entry.class, EntryClass::Bucket(_)),
             bucket,
         )
         .await
@@ -104,10 +105,10 @@ impl Service {
             .store()?
             .entry(actor, &kind.stream(name), ("bucket", name))
             .await?;
-        if entry.class != Class::Bucket(kind) {
+        if entry.class != EntryClass::Bucket(kind) {
             return Err(Error::not_found("bucket", name));
         }
-        Ok(bucket(&entry, &self.figures_of(&entry).await?))
+        Ok(bucket(&entry, &self.fetch_entry_stats(&entry).await?))
     }
 
     pub async fn create_bucket(&self, actor: &Actor, new: &NewBucket) -> Result<()> {
@@ -128,7 +129,7 @@ impl Service {
                 Role::Operator,
                 "bucket.purge",
                 &stream,
-                self.remove(actor, "PURGE", Class::Bucket(kind), &stream),
+                self.remove(actor, "PURGE", EntryClass::Bucket(kind), &stream),
             )
             .await
     }
@@ -140,7 +141,7 @@ impl Service {
                 Role::Administrator,
                 "bucket.delete",
                 &stream,
-                self.remove(actor, "DELETE", Class::Bucket(kind), &stream),
+                self.remove(actor, "DELETE", EntryClass::Bucket(kind), &stream),
             )
             .await
             .map(drop)
@@ -176,10 +177,10 @@ impl Service {
         mut config: Value,
     ) -> Result<()> {
         let store = self.store()?;
-        let usual = Some(store.streams.usual_replicas())
-            .filter(|usual| *usual as usize <= store.streams.node_ids().len());
+        let default_replicas = Some(store.streams.default_replicas())
+            .filter(|default_replicas| *default_replicas as usize <= store.streams.node_ids().len());
         config["name"] = name.into();
-        config["num_replicas"] = replicas.or(usual).into();
+        config["num_replicas"] = replicas.or(default_replicas).into();
         config
             .as_object_mut()
             .into_iter()
@@ -191,7 +192,7 @@ impl Service {
 
     /// Purges or deletes a stream. Fails if it is not of `class`, because that would damage a topic, a queue or the broker's own
     /// state.
-    async fn remove(&self, actor: &Actor, verb: &str, class: Class, name: &str) -> Result<u64> {
+    async fn remove(&self, actor: &Actor, verb: &str, class: EntryClass, name: &str) -> Result<u64> {
         if self.store()?.entry(actor, name, ("stream", name)).await?.class != class {
             return Err(Kind::Conflict.with(format!(
                 "stream {name:?} is internal, or belongs to a queue, topic or bucket"
@@ -234,7 +235,7 @@ fn bucket_config(new: &NewBucket) -> Result<Value> {
     }))
 }
 
-fn stream(entry: &Entry, figures: &Figures) -> Stream {
+fn stream(entry: &Entry, by_stream: &StatsByStream) -> Stream {
     let config = &entry.stream.config;
     let retention = match config.retention {
         Retention::Limits => "limits",
@@ -244,7 +245,7 @@ fn stream(entry: &Entry, figures: &Figures) -> Stream {
     Stream {
         name: config.name.to_string(),
         description: config.description.to_string(),
-        internal: entry.class == Class::Internal,
+        internal: entry.class == EntryClass::Internal,
         subjects: config.subjects.iter().map(ToString::to_string).collect(),
         sources: config.origins().map(|source| source.name.to_string()).collect(),
         storage: if config.storage == Storage::File {
@@ -259,15 +260,15 @@ fn stream(entry: &Entry, figures: &Figures) -> Stream {
         max_bytes: limit(config.max_bytes).map(U64),
         max_age_seconds: limit(config.max_age_ns).map(|ns| ns as f64 / 1e9),
         created: time(entry.stream.created_ns),
-        stats: figures.stats(entry.stream.id).cloned(),
+        stats: by_stream.stats(entry.stream.id).cloned(),
     }
 }
 
-fn bucket(entry: &Entry, figures: &Figures) -> Bucket {
-    let stream = stream(entry, figures);
+fn bucket(entry: &Entry, by_stream: &StatsByStream) -> Bucket {
+    let stream = stream(entry, by_stream);
     Bucket {
         name: entry.name.clone(),
-        kind: if let Class::Bucket(kind) = entry.class {
+        kind: if let EntryClass::Bucket(kind) = entry.class {
             kind
         } else {
             BucketKind::Kv

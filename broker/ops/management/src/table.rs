@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_come_back() {
+    fn arguments_round_trip() {
         let arguments = json!({ "x-match": "all", "n": -7, "f": 1.5, "b": true, "v": null });
         let arguments: BTreeMap<String, Value> = serde_json::from_value(arguments).unwrap();
         let raw = write(&arguments).unwrap();

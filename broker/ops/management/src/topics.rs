@@ -7,13 +7,13 @@ use mainstem_topics::{Operation, TopicSpec, settings, stream_of};
 use serde_json::Value;
 use wire_kafka::ErrorCode;
 
-use crate::catalog::{Class, Entry, Figures};
+use crate::catalog::{Entry, EntryClass, StatsByStream};
 use crate::model::{ListQuery, NewTopic, Page, Partition, Stats, Topic, U64};
 use crate::{Error, Result, Service};
 
 /// Kafka's config source code for a setting that the topic overrides.
 const TOPIC_SOURCE: i8 = 1;
-const PURGED_AT_ONCE: usize = 32;
+const MAX_CONCURRENT_PURGES: usize = 32;
 
 impl Service {
     /// Lists the topics that the actor may read or write. Plain streams are not included.
@@ -21,7 +21,7 @@ impl Service {
         let store = self.store()?;
         let scope = store.topics.scope(actor.principal());
         let is_wanted = |entry: &Entry| {
-            entry.class == Class::Topic
+            entry.class == EntryClass::Topic
                 && scope
                     .topic(&entry.name)
                     .is_some_and(|topic| scope.may_see(&topic))
@@ -32,10 +32,10 @@ impl Service {
     /// Describes a topic. Also finds a plain stream, which Kafka clients see as a topic.
     pub async fn topic(&self, actor: &Actor, name: &str) -> Result<Topic> {
         let entry = self.topic_entry(actor, name).await?;
-        let figures = self.figures_of(&entry).await?;
+        let by_stream = self.fetch_entry_stats(&entry).await?;
         let partitions = entry
             .ids()
-            .map(|id| figures.stats(id))
+            .map(|id| by_stream.stats(id))
             .zip(0..)
             .map(|(stats, partition)| Partition {
                 partition,
@@ -46,7 +46,7 @@ impl Service {
         Ok(Topic {
             name: name.to_owned(),
             partition_list: partitions.collect(),
-            ..topic(&entry, &figures)
+            ..topic(&entry, &by_stream)
         })
     }
 
@@ -103,7 +103,7 @@ impl Service {
     pub async fn purge_topic(&self, actor: &Actor, name: &str) -> Result<u64> {
         let work = async {
             let (store, entry) = (self.store()?, self.topic_entry(actor, name).await?);
-            let streams: Vec<_> = (0..=entry.more.len() as u32)
+            let streams: Vec<_> = (0..=entry.other_partitions.len() as u32)
                 .map(|partition| stream_of(name, partition))
                 .collect();
             let scope = store.topics.scope(actor.principal());
@@ -114,8 +114,8 @@ impl Service {
                 return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED.into());
             }
             let mut purged = 0;
-            for some in streams.chunks(PURGED_AT_ONCE) {
-                let purges: Vec<_> = some
+            for batch in streams.chunks(MAX_CONCURRENT_PURGES) {
+                let purges: Vec<_> = batch
                     .iter()
                     .map(|stream| async move {
                         self.jetstream(actor, "STREAM.PURGE", &[stream], &Value::Null)
@@ -159,21 +159,21 @@ impl Service {
 
 /// The settings that differ from the defaults.
 pub(crate) fn overrides(config: &StreamConfig) -> impl Iterator<Item = (String, Option<String>)> {
-    let own = settings::show(config, 0)
+    let own = settings::describe(config, 0)
         .into_iter()
         .filter(|setting| setting.source == TOPIC_SOURCE);
     own.map(|setting| (setting.name, setting.value))
 }
 
-fn topic(entry: &Entry, figures: &Figures) -> Topic {
-    let sum = |of: fn(&Stats) -> u64| {
-        entry
-            .ids()
-            .try_fold(0_u64, |sum, id| Some(sum.saturating_add(of(figures.stats(id)?))))
+fn topic(entry: &Entry, by_stream: &StatsByStream) -> Topic {
+    let sum = |field: fn(&Stats) -> u64| {
+        entry.ids().try_fold(0_u64, |sum, id| {
+            Some(sum.saturating_add(field(by_stream.stats(id)?)))
+        })
     };
     Topic {
         name: entry.name.clone(),
-        partitions: entry.more.len() as u32 + 1,
+        partitions: entry.other_partitions.len() as u32 + 1,
         replicas: entry.stream.config.num_replicas.max(1),
         settings: overrides(&entry.stream.config)
             .filter_map(|(name, value)| Some((name, value?)))

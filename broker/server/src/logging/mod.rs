@@ -162,7 +162,7 @@ fn filter_layer(options: &LogOptions) -> Result<BoxedLayer<Registry>, LogError> 
         return Ok(filter.boxed());
     }
     let (debug, trace) = (options.debug, options.trace);
-    let least = match options.level {
+    let max_level = match options.level {
         LogLevel::Error => Level::ERROR,
         LogLevel::Warn => Level::WARN,
         LogLevel::Info => Level::INFO,
@@ -171,18 +171,18 @@ fn filter_layer(options: &LogOptions) -> Result<BoxedLayer<Registry>, LogError> 
         Level::TRACE => trace && is_own(metadata.target()),
         Level::DEBUG => debug && is_own(metadata.target()),
         // Libraries only log warnings and errors.
-        Level::INFO => least >= Level::INFO && is_own(metadata.target()),
-        Level::WARN => least >= Level::WARN && (debug || !is_noisy(metadata.target())),
+        Level::INFO => max_level >= Level::INFO && is_own(metadata.target()),
+        Level::WARN => max_level >= Level::WARN && (debug || !is_noisy(metadata.target())),
         Level::ERROR => debug || metadata.target() != HEARTBEAT_WORKER,
     };
-    let widest = if trace {
+    let level_hint = if trace {
         LevelFilter::TRACE
     } else if debug {
         LevelFilter::DEBUG
     } else {
-        LevelFilter::from_level(least)
+        LevelFilter::from_level(max_level)
     };
-    Ok(filter_fn(is_written).with_max_level_hint(widest).boxed())
+    Ok(filter_fn(is_written).with_max_level_hint(level_hint).boxed())
 }
 
 fn is_own(target: &str) -> bool {

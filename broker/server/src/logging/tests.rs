@@ -10,8 +10,8 @@ use super::*;
 
 /// Runs `log` with a logger that writes to a temporary file, and returns the file's contents.
 fn logged(options: LogOptions, log: impl FnOnce(&LogHandle, &Path)) -> String {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("log");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("log");
     let (subscriber, handle) = build(&LogOptions {
         file: Some(path.clone()),
         ..options
@@ -43,7 +43,7 @@ fn nats_server() -> LogOptions {
 }
 
 #[test]
-fn nats_server_lines_are_its_own() {
+fn nats_server_format_matches_nats_server() {
     let pid = std::process::id();
     let text = logged(nats_server(), |_, _| every_level());
     let expected = [
@@ -78,7 +78,7 @@ fn nats_server_time_has_microseconds() {
 }
 
 #[test]
-fn levels_choose_the_lines() {
+fn levels_and_filters_select_lines() {
     let levels = |options: LogOptions| {
         let options = LogOptions {
             format: LogFormat::NatsServer,
@@ -140,7 +140,7 @@ fn levels_choose_the_lines() {
 }
 
 #[test]
-fn warnings_of_each_heartbeat_are_not_written() {
+fn raft_heartbeat_warnings_are_suppressed() {
     let warned = |options: LogOptions| {
         let text = logged(options, |_, _| {
             tracing::warn!(target: "openraft::core", "a warning");
@@ -200,8 +200,8 @@ fn json_time_is_rfc_3339() {
 
 #[test]
 fn reload_changes_level_format_and_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let second = folder.path().join("second");
+    let dir = tempfile::tempdir().unwrap();
+    let second = dir.path().join("second");
     let first = logged(
         LogOptions {
             debug: false,
@@ -256,7 +256,7 @@ fn a_refused_reload_changes_nothing() {
 }
 
 #[test]
-fn a_reopened_file_is_a_new_one() {
+fn reopen_after_rotation_creates_a_new_file() {
     let text = logged(nats_server(), |log, path| {
         tracing::info!("old");
         log.flush();

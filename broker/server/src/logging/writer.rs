@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use tracing_subscriber::fmt::MakeWriter;
 
-const MAX_WAITING_LINES: usize = 16_384;
-const MAX_WAITING_BYTES: usize = 8 << 20;
+const MAX_QUEUED_LINES: usize = 16_384;
+const MAX_QUEUED_BYTES: usize = 8 << 20;
 /// Queued lines are coalesced, and written once they reach this size or the queue is empty.
 const BATCH_BYTES: usize = 32 << 10;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,17 +28,17 @@ pub enum Sink {
 /// Queues lines for the log thread. Clones share the thread.
 #[derive(Clone)]
 pub struct Writer {
-    orders: SyncSender<Order>,
-    waiting: Arc<Waiting>,
+    commands: SyncSender<LogCommand>,
+    counters: Arc<QueueCounters>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct QueueCounters {
     bytes: AtomicUsize,
     lost_lines: AtomicU64,
 }
 
-enum Order {
+enum LogCommand {
     Line(Vec<u8>),
     Switch(Sink),
     /// Reply once all earlier lines are written.
@@ -48,43 +48,43 @@ enum Order {
 impl Writer {
     /// Starts the thread, which exits when the last clone is dropped.
     pub fn start(sink: Sink) -> io::Result<Self> {
-        let (orders, inbox) = sync_channel(MAX_WAITING_LINES);
-        let waiting = Arc::new(Waiting::default());
-        let shared = waiting.clone();
+        let (commands, inbox) = sync_channel(MAX_QUEUED_LINES);
+        let counters = Arc::new(QueueCounters::default());
+        let shared = counters.clone();
         thread::Builder::new()
             .name("log".into())
-            .spawn(move || write_all(&inbox, sink, &shared))?;
-        Ok(Self { orders, waiting })
+            .spawn(move || write_loop(&inbox, sink, &shared))?;
+        Ok(Self { commands, counters })
     }
 
     /// Redirects subsequent lines to `sink`.
     pub fn switch(&self, sink: Sink) {
         // Sending fails only if the thread has exited, and then nothing can be written anyway.
-        let _ = self.orders.send(Order::Switch(sink));
+        let _ = self.commands.send(LogCommand::Switch(sink));
     }
 
     /// Waits until all queued lines are written, for at most [`FLUSH_TIMEOUT`].
     pub fn flush(&self) {
         let (done, wait) = sync_channel(1);
-        if self.orders.send(Order::Flush(done)).is_ok() {
+        if self.commands.send(LogCommand::Flush(done)).is_ok() {
             let _ = wait.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 
     fn line(&self, line: &[u8]) {
-        let waiting = &self.waiting;
-        let before = waiting.bytes.fetch_add(line.len(), Ordering::Relaxed);
-        let sent = if before + line.len() > MAX_WAITING_BYTES {
+        let counters = &self.counters;
+        let before = counters.bytes.fetch_add(line.len(), Ordering::Relaxed);
+        let sent = if before + line.len() > MAX_QUEUED_BYTES {
             false
         } else {
-            match self.orders.try_send(Order::Line(line.to_vec())) {
+            match self.commands.try_send(LogCommand::Line(line.to_vec())) {
                 Ok(()) => true,
                 Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => false,
             }
         };
         if !sent {
-            waiting.bytes.fetch_sub(line.len(), Ordering::Relaxed);
-            waiting.lost_lines.fetch_add(1, Ordering::Relaxed);
+            counters.bytes.fetch_sub(line.len(), Ordering::Relaxed);
+            counters.lost_lines.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -130,33 +130,33 @@ impl<'a> MakeWriter<'a> for Writer {
     }
 }
 
-fn write_all(inbox: &Receiver<Order>, mut sink: Sink, waiting: &Waiting) {
+fn write_loop(inbox: &Receiver<LogCommand>, mut sink: Sink, counters: &QueueCounters) {
     let mut batch = Batch::default();
     while let Ok(first) = inbox.recv() {
         let mut next = Some(first);
-        while let Some(order) = next {
-            match order {
-                Order::Line(line) => batch.add(&line),
-                Order::Switch(new) => {
-                    batch.write(&mut sink, waiting);
+        while let Some(command) = next {
+            match command {
+                LogCommand::Line(line) => batch.add(&line),
+                LogCommand::Switch(new) => {
+                    batch.write(&mut sink, counters);
                     sink = new;
                 }
-                Order::Flush(done) => {
-                    batch.write(&mut sink, waiting);
+                LogCommand::Flush(done) => {
+                    batch.write(&mut sink, counters);
                     let _ = done.send(());
                 }
             }
             if batch.bytes.len() >= BATCH_BYTES {
-                batch.write(&mut sink, waiting);
+                batch.write(&mut sink, counters);
             }
             next = inbox.try_recv().ok();
         }
-        batch.write(&mut sink, waiting);
+        batch.write(&mut sink, counters);
         if batch.failed {
             // A warning about lost lines could not be written either.
             continue;
         }
-        let lost = waiting.lost_lines.swap(0, Ordering::Relaxed);
+        let lost = counters.lost_lines.swap(0, Ordering::Relaxed);
         if lost > 0 {
             tracing::warn!("{lost} log lines were lost: the log could not be written fast enough");
         }
@@ -177,7 +177,7 @@ impl Batch {
         self.lines += 1;
     }
 
-    fn write(&mut self, sink: &mut Sink, waiting: &Waiting) {
+    fn write(&mut self, sink: &mut Sink, counters: &QueueCounters) {
         if self.bytes.is_empty() {
             return;
         }
@@ -188,9 +188,9 @@ impl Batch {
         // A full disk must not stop the broker, and there is nowhere else to report the error.
         self.failed = written.is_err();
         if self.failed {
-            waiting.lost_lines.fetch_add(self.lines, Ordering::Relaxed);
+            counters.lost_lines.fetch_add(self.lines, Ordering::Relaxed);
         }
-        waiting.bytes.fetch_sub(self.bytes.len(), Ordering::Relaxed);
+        counters.bytes.fetch_sub(self.bytes.len(), Ordering::Relaxed);
         self.bytes.clear();
         self.bytes.shrink_to(2 * BATCH_BYTES);
         self.lines = 0;
@@ -217,15 +217,15 @@ mod tests {
     }
 
     #[test]
-    fn a_blocked_sink_costs_lines_and_no_time_and_no_memory() {
+    fn blocked_sink_drops_lines_without_blocking_or_buffering() {
         let (mut reader, sink) = blocked_sink();
         let log = Writer::start(sink).unwrap();
         let line = vec![b'x'; 1 << 20];
         for _ in 0..100 {
             (&log).write_all(&line).unwrap();
         }
-        assert!(log.waiting.bytes.load(Ordering::Relaxed) <= MAX_WAITING_BYTES);
-        let lost = log.waiting.lost_lines.load(Ordering::Relaxed);
+        assert!(log.counters.bytes.load(Ordering::Relaxed) <= MAX_QUEUED_BYTES);
+        let lost = log.counters.lost_lines.load(Ordering::Relaxed);
         assert!(lost >= 90, "{lost} of 100 lines of 1 MiB were lost");
 
         let drained = thread::spawn(move || {

@@ -2,7 +2,7 @@
 
 use front_http_common::Api;
 use front_nats::monitor::snapshot::MonitoringAddress;
-use front_nats::{Front, Listening, NATS_VERSION};
+use front_nats::{Front, ListenAddrs, NATS_VERSION};
 use mainstem_config::options::{Options, Personality};
 
 pub(super) fn starting(options: &Options) {
@@ -36,7 +36,7 @@ pub(super) fn admin(options: &Options, admin: &mainstem_monitoring::Serving) {
     }
 }
 
-pub(super) fn listening(options: &Options, listening: &Listening) {
+pub(super) fn listening(options: &Options, listening: &ListenAddrs) {
     if let (Some(addr), Some(websocket)) = (listening.websocket, &options.nats.websocket) {
         let scheme = if websocket.tls.is_some() { "wss" } else { "ws" };
         let port = addr.port();
@@ -49,8 +49,8 @@ pub(super) fn listening(options: &Options, listening: &Listening) {
         }
     }
     if let Some(addr) = listening.client {
-        let place = host_port(&options.nats.listen.host, addr.port());
-        tracing::info!("Listening for client connections on {place}");
+        let address = host_port(&options.nats.listen.host, addr.port());
+        tracing::info!("Listening for client connections on {address}");
         if options.nats.tls.is_some() {
             tracing::info!("TLS required for client connections");
         }
@@ -58,7 +58,7 @@ pub(super) fn listening(options: &Options, listening: &Listening) {
     plaintext_ports("NATS", listening);
 }
 
-pub(super) fn clients_of(protocol: &str, listening: &Listening) {
+pub(super) fn frontend_listening(protocol: &str, listening: &ListenAddrs) {
     if let Some(addr) = listening.client {
         tracing::info!("Listening for {protocol} clients on {addr}");
     }
@@ -68,7 +68,7 @@ pub(super) fn clients_of(protocol: &str, listening: &Listening) {
     plaintext_ports(protocol, listening);
 }
 
-fn plaintext_ports(protocol: &str, listening: &Listening) {
+fn plaintext_ports(protocol: &str, listening: &ListenAddrs) {
     if let Some(addr) = listening.plaintext {
         tracing::info!("Listening for {protocol} clients without TLS on {addr}");
     }
@@ -79,7 +79,7 @@ fn plaintext_ports(protocol: &str, listening: &Listening) {
 
 pub(super) fn console(broker: &super::Broker) {
     let config = &broker.options.http[Api::Console as usize];
-    if let Some(addr) = broker.others.http[Api::Console as usize].listening().client {
+    if let Some(addr) = broker.frontends.http[Api::Console as usize].listening().client {
         let scheme = if config.tls.is_some() { "https" } else { "http" };
         let host = if addr.ip().is_unspecified() {
             "localhost".to_owned()
@@ -117,7 +117,7 @@ pub(super) fn monitoring_address(options: &Options) -> MonitoringAddress {
 }
 
 /// Warns if anonymous NATS clients on other machines can reach the data of listeners that are on loopback.
-pub(super) fn exposure(broker: &super::Broker) {
+pub(super) fn warn_if_exposed(broker: &super::Broker) {
     let all = broker.listening();
     let mut nats = all.front.client.into_iter().chain(all.front.websocket);
     let mut others = [all.mqtt, all.stomp, all.amqp, all.kafka]

@@ -6,11 +6,11 @@ use mainstem_bridge::Bridges;
 use mainstem_config::options::Options;
 
 pub(super) fn new(options: &Options, mqtt: &Arc<front_mqtt::Front>) -> Arc<Bridges> {
-    Bridges::new(Arc::clone(mqtt), name(options))
+    Bridges::new(Arc::clone(mqtt), client_id_prefix(options))
 }
 
 /// Returns the client ID prefix, which is stable across restarts and the same on all nodes of a cluster.
-fn name(options: &Options) -> String {
+fn client_id_prefix(options: &Options) -> String {
     match (&options.cluster.listen, &*options.nats.server_name) {
         (Some(_), _) => options.cluster.name.clone(),
         (None, "") => rustix::system::uname().nodename().to_string_lossy().into_owned(),
@@ -20,8 +20,8 @@ fn name(options: &Options) -> String {
 
 /// Applies the configured bridges.
 pub(super) async fn set(bridges: &Bridges, options: &Options) {
-    let is_guest = options.cluster.listen.is_some() && !options.streams.enabled;
-    match is_guest {
+    let is_client_only = options.cluster.listen.is_some() && !options.streams.enabled;
+    match is_client_only {
         false => bridges.set(&options.bridges).await,
         // A client-only node cannot store the persistent sessions that bridges need.
         true if !options.bridges.is_empty() => {

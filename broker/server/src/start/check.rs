@@ -21,14 +21,14 @@ pub fn check(options: &Options) -> Result<(), StartError> {
         let Some(file) = file else { continue };
         let writable = match file.exists() {
             true if file.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
-            true => may(file, Access::WRITE_OK),
-            false => may_fill(file.parent().unwrap_or(file)),
+            true => check_access(file, Access::WRITE_OK),
+            false => check_writable_dir(file.parent().unwrap_or(file)),
         };
         writable.map_err(|source| not_writable(what, file, source))?;
     }
     if options.streams.enabled {
-        let folder = streams::folder(options);
-        may_make(&folder).map_err(|source| not_writable("the data directory", &folder, source))?;
+        let dir = streams::store_dir(options);
+        check_creatable_dir(&dir).map_err(|source| not_writable("the data directory", &dir, source))?;
     }
     super::fixtures::check(options)
 }
@@ -41,25 +41,25 @@ fn not_writable(what: &str, path: &Path, source: io::Error) -> StartError {
 }
 
 /// Checks that files can be created in `dir`, or that `dir` itself can be created.
-fn may_make(folder: &Path) -> io::Result<()> {
+fn check_creatable_dir(dir: &Path) -> io::Result<()> {
     // A dangling symlink counts as existing.
-    let there = folder.ancestors().find(|part| part.symlink_metadata().is_ok());
-    may_fill(there.unwrap_or(Path::new("")))
+    let existing = dir.ancestors().find(|part| part.symlink_metadata().is_ok());
+    check_writable_dir(existing.unwrap_or(Path::new("")))
 }
 
 /// Checks that files can be created in the existing directory `dir`.
-fn may_fill(folder: &Path) -> io::Result<()> {
-    let folder = match folder.as_os_str().is_empty() {
+fn check_writable_dir(dir: &Path) -> io::Result<()> {
+    let dir = match dir.as_os_str().is_empty() {
         true => Path::new("."),
-        false => folder,
+        false => dir,
     };
-    if !folder.metadata()?.is_dir() {
+    if !dir.metadata()?.is_dir() {
         return Err(io::ErrorKind::NotADirectory.into());
     }
-    may(folder, Access::WRITE_OK | Access::EXEC_OK)
+    check_access(dir, Access::WRITE_OK | Access::EXEC_OK)
 }
 
-fn may(path: &Path, access: Access) -> io::Result<()> {
+fn check_access(path: &Path, access: Access) -> io::Result<()> {
     Ok(accessat(CWD, path, access, AtFlags::EACCESS)?)
 }
 
@@ -72,35 +72,35 @@ mod tests {
     use mainstem_config::options::LogOptions;
 
     #[test]
-    fn folders_are_made_where_they_can_be() {
-        let folder = tempfile::tempdir().unwrap();
+    fn data_dir_must_exist_or_be_creatable() {
+        let dir = tempfile::tempdir().unwrap();
         let check = |data_dir: &Path| {
             check(&Options {
                 data_dir: data_dir.to_owned(),
                 ..Options::default()
             })
         };
-        assert!(check(folder.path()).is_ok() && check(Path::new("not/there")).is_ok());
-        let deep = folder.path().join("a/b");
-        assert!(check(&deep).is_ok() && !folder.path().join("a").exists());
-        let file = folder.path().join("file");
+        assert!(check(dir.path()).is_ok() && check(Path::new("not/there")).is_ok());
+        let deep = dir.path().join("a/b");
+        assert!(check(&deep).is_ok() && !dir.path().join("a").exists());
+        let file = dir.path().join("file");
         std::fs::write(&file, "").unwrap();
-        let nowhere = folder.path().join("link");
-        symlink(folder.path().join("gone"), &nowhere).unwrap();
-        for bad in [file.join("a"), nowhere] {
+        let dangling = dir.path().join("link");
+        symlink(dir.path().join("gone"), &dangling).unwrap();
+        for bad in [file.join("a"), dangling] {
             let error = check(&bad).unwrap_err().to_string();
             assert!(error.contains(&bad.display().to_string()), "{error}");
         }
     }
 
     #[test]
-    fn the_folder_of_the_log_has_to_be_there() {
-        let folder = tempfile::tempdir().unwrap();
+    fn log_directory_must_exist() {
+        let dir = tempfile::tempdir().unwrap();
         let check = |file: &str| {
             check(&Options {
-                data_dir: folder.path().to_owned(),
+                data_dir: dir.path().to_owned(),
                 log: LogOptions {
-                    file: Some(folder.path().join(file)),
+                    file: Some(dir.path().join(file)),
                     ..LogOptions::default()
                 },
                 ..Options::default()

@@ -32,11 +32,11 @@ pub enum StartError {
     #[error("{0}")]
     Fixtures(String),
     /// A cluster node has lost part of its data, and must not participate with the remainder.
-    #[error("{folder} is damaged: {what}", folder = .folder.display())]
-    Damaged { what: String, folder: PathBuf },
+    #[error("{} is damaged: {what}", .directory.display())]
+    Damaged { what: String, directory: PathBuf },
     /// The store is intact, but must be reopened.
     #[error("the store must be reopened: {0}")]
-    Held(String),
+    MustReopen(String),
 }
 
 impl StartError {
@@ -44,7 +44,7 @@ impl StartError {
         match self {
             Self::Front(front_nats::StartError::Listen { source, .. })
             | Self::Ports(ports::StartError::Listen { source, .. })
-            | Self::ListenForNodes { source, .. } => Exit::of_bind(source),
+            | Self::ListenForNodes { source, .. } => Exit::from_bind_error(source),
             Self::Front(_) | Self::Ports(_) | Self::Tls(_) | Self::Fixtures(_) => Exit::Config,
             Self::Admin(_) => Exit::Unavailable,
             Self::File { .. } => Exit::CannotCreate,
@@ -53,7 +53,9 @@ impl StartError {
                 source: StorageError::Locked(_),
                 ..
             } => Exit::Unavailable,
-            Self::Store { .. } | Self::Streams(_) | Self::Damaged { .. } | Self::Held(_) => Exit::IoError,
+            Self::Store { .. } | Self::Streams(_) | Self::Damaged { .. } | Self::MustReopen(_) => {
+                Exit::IoError
+            }
         }
     }
 }

@@ -99,9 +99,9 @@ impl Broker {
         let (running, topics) = self
             .streams
             .as_ref()
-            .zip(self.others.kafka.front.store())
+            .zip(self.frontends.kafka.front.topics())
             .ok_or("streams are disabled")?;
-        let clients = Arc::clone(&self.others.clients);
+        let clients = Arc::clone(&self.frontends.clients);
         let account = clients.node.accounts.get_or_create(account(&self.options)?);
         let principal = match &self.options.fixtures.user {
             Some(user) => clients
@@ -116,7 +116,7 @@ impl Broker {
             clients,
             topics,
             queues: Arc::clone(&running.queues),
-            stats: Arc::clone(&self.others.fixture_stats),
+            stats: Arc::clone(&self.frontends.fixture_stats),
         };
         if let Some(fixtures) = &self.fixtures {
             fixtures.reload(directories, backend);

@@ -5,26 +5,26 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use front_clients::Clients;
-use front_common::census::Source;
+use front_common::connection_registry::ConnectionSource;
 use front_common::ports::StartError;
-use front_common::serving::{Renewed, Serving};
+use front_common::serving::{PreparedReload, Serving};
 use front_http_common::Api;
 use front_nats::Front;
 use mainstem_config::options::Options;
 use mainstem_core::Worker;
 use mainstem_management::model::Protocol;
-use mainstem_management::operator::Subjects;
+use mainstem_management::operator::OperatorSubjects;
 use mainstem_management::{Parts, Service};
 use mainstem_monitoring::Registry;
 use tokio::sync::Semaphore;
 
 use super::monitoring::traffic_metrics::TrafficMetrics;
-use super::{TELLING, announce};
+use super::{NOTIFY_TIMEOUT, announce};
 
-pub(super) struct Others {
+pub(super) struct Frontends {
     pub(super) clients: Arc<Clients>,
     pub(super) management: Arc<Service>,
-    operator_subjects: OnceLock<Subjects>,
+    operator_subjects: OnceLock<OperatorSubjects>,
     pub(super) mqtt: Serving<front_mqtt::Front>,
     pub(super) stomp: Serving<front_stomp::Front>,
     pub(super) amqp: Serving<front_amqp::Front>,
@@ -36,16 +36,16 @@ pub(super) struct Others {
 }
 
 /// New configurations for all frontends, with their certificates already loaded.
-pub(super) struct AllRenewed {
-    mqtt: Renewed<front_mqtt::Front>,
-    stomp: Renewed<front_stomp::Front>,
-    amqp: Renewed<front_amqp::Front>,
-    kafka: Renewed<front_kafka::Front>,
-    kafka_external: Renewed<front_kafka::External>,
-    http: Vec<Renewed<front_http_common::Front>>,
+pub(super) struct PreparedConfigs {
+    mqtt: PreparedReload<front_mqtt::Front>,
+    stomp: PreparedReload<front_stomp::Front>,
+    amqp: PreparedReload<front_amqp::Front>,
+    kafka: PreparedReload<front_kafka::Front>,
+    kafka_external: PreparedReload<front_kafka::External>,
+    http: Vec<PreparedReload<front_http_common::Front>>,
 }
 
-impl Others {
+impl Frontends {
     /// Creates the frontends, which share the NATS frontend's workers and users.
     pub(super) fn new(options: &Options, nats: &Arc<Front>) -> Self {
         let node = || Arc::clone(&nats.node);
@@ -69,7 +69,7 @@ impl Others {
             nats_max_payload: Box::new(move || fronts.3.config.load().max_payload_bytes),
             streams: None.into(),
             router: None.into(),
-            guest: None.into(),
+            client_only: None.into(),
         });
         let http = options
             .http
@@ -92,16 +92,19 @@ impl Others {
             (Protocol::Stomp, front_stomp::Local::source()),
             (
                 Protocol::Kafka,
-                Source::Tasks(Arc::clone(&kafka.front.connections)),
+                ConnectionSource::Tasks(Arc::clone(&kafka.front.connections)),
             ),
         ];
-        let of_clients = http
+        let client_apis = http
             .iter()
             .zip(Api::ALL)
             .filter(|(_, api)| !api.is_administrative());
-        connections.extend(
-            of_clients.map(|(http, _)| (Protocol::Http, Source::Tasks(Arc::clone(&http.front.registry)))),
-        );
+        connections.extend(client_apis.map(|(http, _)| {
+            (
+                Protocol::Http,
+                ConnectionSource::Tasks(Arc::clone(&http.front.registry)),
+            )
+        }));
         let management = Service::new(Parts {
             node_name: nats.server_name(),
             max_memory_bytes: super::process::memory::available(),
@@ -128,20 +131,21 @@ impl Others {
     pub(super) fn bind(
         &mut self,
         options: &Options,
-        is_public: bool,
-        places: &Arc<Semaphore>,
+        admits_anonymous: bool,
+        permits: &Arc<Semaphore>,
     ) -> Result<(), StartError> {
-        self.mqtt.bind(&options.mqtt, is_public, places)?;
-        self.stomp.bind(&options.stomp, is_public, places)?;
-        self.amqp.bind(&options.amqp, is_public, places)?;
+        self.mqtt.bind(&options.mqtt, admits_anonymous, permits)?;
+        self.stomp.bind(&options.stomp, admits_anonymous, permits)?;
+        self.amqp.bind(&options.amqp, admits_anonymous, permits)?;
         // Kafka topics require streams.
         if options.streams.enabled {
-            self.kafka_external.bind(&options.kafka, is_public, places)?;
-            self.kafka.bind(&options.kafka, is_public, places)?;
+            self.kafka_external
+                .bind(&options.kafka, admits_anonymous, permits)?;
+            self.kafka.bind(&options.kafka, admits_anonymous, permits)?;
         }
         for (http, config) in self.http.iter_mut().zip(&options.http) {
             if options.streams.enabled || config.api == Api::Gateway {
-                http.bind(config, is_public, places)?;
+                http.bind(config, admits_anonymous, permits)?;
             }
         }
         Ok(())
@@ -162,7 +166,7 @@ impl Others {
     /// Registers the frontends' metrics and monitoring pages, and subscribes to the operator subjects.
     pub(super) fn register(&self, registry: &mut Registry, nats: &Front) {
         self.operator_subjects
-            .get_or_init(|| Subjects::open(&self.management));
+            .get_or_init(|| OperatorSubjects::open(&self.management));
         front_mqtt::register(registry, &self.mqtt.front, nats.server_name());
         registry.metrics(Arc::new(front_http_common::Metrics(self.http_fronts().into())));
         registry.metrics(Arc::new(TrafficMetrics {
@@ -179,43 +183,43 @@ impl Others {
     }
 
     pub(super) fn open(&mut self) {
-        announce::clients_of("MQTT", self.mqtt.open());
-        announce::clients_of("STOMP", self.stomp.open());
-        announce::clients_of("AMQP", self.amqp.open());
-        announce::clients_of("external Kafka", self.kafka_external.open());
-        announce::clients_of("Kafka", self.kafka.open());
+        announce::frontend_listening("MQTT", self.mqtt.open());
+        announce::frontend_listening("STOMP", self.stomp.open());
+        announce::frontend_listening("AMQP", self.amqp.open());
+        announce::frontend_listening("external Kafka", self.kafka_external.open());
+        announce::frontend_listening("Kafka", self.kafka.open());
         for (http, api) in self.http.iter_mut().zip(Api::ALL) {
-            announce::clients_of(api.label(), http.open());
+            announce::frontend_listening(api.label(), http.open());
         }
     }
 
-    pub(super) fn renew(&self, options: &Options) -> Result<AllRenewed, StartError> {
-        Ok(AllRenewed {
-            mqtt: self.mqtt.renew(&options.mqtt)?,
-            stomp: self.stomp.renew(&options.stomp)?,
-            amqp: self.amqp.renew(&options.amqp)?,
-            kafka_external: self.kafka_external.renew(&options.kafka)?,
-            kafka: self.kafka.renew(&options.kafka)?,
+    pub(super) fn prepare_reload(&self, options: &Options) -> Result<PreparedConfigs, StartError> {
+        Ok(PreparedConfigs {
+            mqtt: self.mqtt.prepare_reload(&options.mqtt)?,
+            stomp: self.stomp.prepare_reload(&options.stomp)?,
+            amqp: self.amqp.prepare_reload(&options.amqp)?,
+            kafka_external: self.kafka_external.prepare_reload(&options.kafka)?,
+            kafka: self.kafka.prepare_reload(&options.kafka)?,
             http: self
                 .http
                 .iter()
                 .zip(&options.http)
-                .map(|(http, config)| http.renew(config))
+                .map(|(http, config)| http.prepare_reload(config))
                 .collect::<Result<_, _>>()?,
         })
     }
 
-    pub(super) async fn reload(&self, renewed: AllRenewed) {
+    pub(super) async fn reload(&self, prepared: PreparedConfigs) {
         if let Some(subjects) = self.operator_subjects.get() {
             subjects.reload();
         }
-        self.mqtt.reload(renewed.mqtt).await;
-        self.stomp.reload(renewed.stomp).await;
-        self.amqp.reload(renewed.amqp).await;
-        self.kafka_external.reload(renewed.kafka_external).await;
-        self.kafka.reload(renewed.kafka).await;
-        for (http, renewed) in self.http.iter().zip(renewed.http) {
-            http.reload(renewed).await;
+        self.mqtt.reload(prepared.mqtt).await;
+        self.stomp.reload(prepared.stomp).await;
+        self.amqp.reload(prepared.amqp).await;
+        self.kafka_external.reload(prepared.kafka_external).await;
+        self.kafka.reload(prepared.kafka).await;
+        for (http, prepared) in self.http.iter().zip(prepared.http) {
+            http.reload(prepared).await;
         }
     }
 
@@ -236,10 +240,10 @@ impl Others {
     pub(super) async fn drain(&mut self, timeout: Duration) {
         let [a, b, c, d, e] = self.http.each_mut().map(|http| http.drain(timeout));
         tokio::join!(a, b, c, d, e);
-        self.mqtt.drain(TELLING).await;
-        self.stomp.drain(TELLING).await;
-        self.amqp.drain(TELLING).await;
-        self.kafka_external.drain(TELLING).await;
-        self.kafka.drain(TELLING).await;
+        self.mqtt.drain(NOTIFY_TIMEOUT).await;
+        self.stomp.drain(NOTIFY_TIMEOUT).await;
+        self.amqp.drain(NOTIFY_TIMEOUT).await;
+        self.kafka_external.drain(NOTIFY_TIMEOUT).await;
+        self.kafka.drain(NOTIFY_TIMEOUT).await;
     }
 }

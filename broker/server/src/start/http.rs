@@ -24,13 +24,13 @@ pub(super) fn attach(
     let ([_, rest, registry, console, management], kafka) = (fronts, Arc::clone(kafka));
     console.mount(console_app(service, mainstem_console::router()));
     management.mount(rabbitmq::app(service));
-    if let Some(topics) = kafka.store() {
+    if let Some(topics) = kafka.topics() {
         let settings = move || {
             let config = kafka.config.load();
             KafkaSettings {
                 auto_create: config.auto_create,
                 max_batch_bytes: config.max_batch_bytes,
-                address: kafka.address(),
+                address: kafka.advertised(),
             }
         };
         registry.mount(front_confluent::registry::app(topics.registry().clone()));

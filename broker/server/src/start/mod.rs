@@ -2,19 +2,19 @@
 
 mod announce;
 mod bridges;
-mod changes;
 mod check;
 mod cluster;
+mod config_watcher;
 pub mod data_dir;
 mod error;
 mod fixtures;
 mod fronts;
 mod http;
 mod monitoring;
-mod outlet;
 mod process;
 mod reload;
 mod stop;
+mod stream_events;
 mod streams;
 
 use std::process::ExitCode;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use front_jetstream::GuestFront;
+use front_jetstream::ClientOnlyFront;
 use front_nats::{Front, Local, Serving};
 use mainstem_bridge::Bridges;
 use mainstem_config::options::{Options, Personality};
@@ -32,11 +32,11 @@ use mainstem_net::tls::ServerConfig;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 
-use self::changes::Changes;
 pub use self::check::check;
+use self::config_watcher::ConfigWatcher;
 use self::data_dir::damage;
 pub use self::error::StartError;
-use self::fronts::Others;
+use self::fronts::Frontends;
 use self::monitoring::readiness::Readiness;
 use self::process::open_files::OpenFiles;
 use self::process::signals::Signals;
@@ -51,10 +51,10 @@ pub type Reload = Box<dyn Fn(&Options) -> Result<Options, String> + Send>;
 /// a large response.
 const MONITOR_THREADS: usize = 2;
 /// Time limit at shutdown for notifying clients, such as consumers with pending pull requests.
-const TELLING: Duration = Duration::from_secs(1);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time limit for shutting down after clients are drained, so that a hung disk cannot keep the process alive.
-const STOPPING: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the broker until it stops, and returns the exit code.
 pub fn run(options: Options, log: LogHandle, reload: Reload) -> ExitCode {
@@ -72,8 +72,10 @@ pub fn run(options: Options, log: LogHandle, reload: Reload) -> ExitCode {
     };
     match outcome {
         Ok(code) => code,
-        Err(StartError::Damaged { what, folder }) => damage::begin_anew(&what, &folder, &log),
-        Err(StartError::Held(why)) => damage::open_again(&why, &log),
+        Err(StartError::Damaged { what, directory: dir }) => {
+            damage::quarantine_and_restart(&what, &dir, &log)
+        }
+        Err(StartError::MustReopen(reason)) => damage::restart_to_reopen(&reason, &log),
         Err(error) => {
             crate::fatal!("{error}");
             match options.personality {
@@ -97,7 +99,7 @@ struct Broker {
     options: Options,
     open_files: OpenFiles,
     serving: Serving,
-    others: Others,
+    frontends: Frontends,
     bridges: Arc<Bridges>,
     fixtures: Option<mainstem_fixtures::Fixtures>,
     admin: mainstem_monitoring::Serving,
@@ -109,10 +111,10 @@ struct Broker {
     files: files::Files,
     streams: Option<streams::Running>,
     /// Shares the running streams with monitoring.
-    shown: streams::Shown,
+    current_streams: streams::CurrentStreams,
     /// Set on a client-only cluster node, which stores no streams.
-    guest: Option<Arc<GuestFront>>,
-    cluster: Option<cluster::Clustered>,
+    client_only: Option<Arc<ClientOnlyFront>>,
+    cluster: Option<cluster::ClusterNode>,
     readiness: Arc<Readiness>,
 }
 
@@ -123,56 +125,56 @@ async fn serve(
     monitor: &Handle,
 ) -> Result<ExitCode, StartError> {
     let mut signals = Signals::listen()?;
-    let changes = Changes::since(&options);
+    let config_watcher = ConfigWatcher::since(&options);
     // Opening a large store can take long, so a stop signal aborts startup.
     let mut broker = tokio::select! {
         broker = Broker::start(options, monitor) => broker?,
-        () = signals.another_stop() => {
+        () = signals.next_stop() => {
             tracing::info!("stopped while starting");
             log.flush();
-            crate::exit::at_once(Exit::Ok);
+            crate::exit::terminate_now(Exit::Ok);
         }
     };
-    let damage = broker.damage();
+    let restart = broker.restart_needed();
     let ended = tokio::select! {
-        code = broker.answer_signals(&mut signals, changes, &log, &reload) => Ok(code),
-        damage = damage => Err(damage),
+        code = broker.handle_signals(&mut signals, config_watcher, &log, &reload) => Ok(code),
+        restart = restart => Err(restart),
     };
     match ended {
         Ok(code) => {
-            systemd::stopping(STOPPING);
-            end_within(STOPPING, Exit::Ok, &log);
-            let live = broker.shown.now();
-            let is_full = live.is_some_and(|live| live.store.log.is_full().is_some());
+            systemd::stopping(SHUTDOWN_TIMEOUT);
+            start_exit_watchdog(SHUTDOWN_TIMEOUT, Exit::Ok, &log);
+            let handles = broker.current_streams.get();
+            let is_full = handles.is_some_and(|handles| handles.store.log.is_full().is_some());
             broker.stop().await;
             if is_full {
                 // A full disk may have prevented the store from closing. Its threads are then still running, so skip normal
                 // exit.
                 log.flush();
-                crate::exit::at_once(Exit::Ok);
+                crate::exit::terminate_now(Exit::Ok);
             }
             Ok(code)
         }
-        Err(found) => {
-            tracing::error!("the broker cannot continue: {found}");
-            end_within(2 * STOPPING, Exit::IoError, &log);
+        Err(error) => {
+            tracing::error!("the broker cannot continue: {error}");
+            start_exit_watchdog(2 * SHUTDOWN_TIMEOUT, Exit::IoError, &log);
             // Stop serving the damaged data. Anything that does not stop in time is ended by the restart.
-            let _ = tokio::time::timeout(STOPPING, broker.stop()).await;
-            Err(found)
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, broker.stop()).await;
+            Err(error)
         }
     }
 }
 
 /// Starts a watchdog that exits the process after `limit`. This is safe at any moment, because acknowledged data is already on
 /// disk.
-fn end_within(limit: Duration, exit: Exit, log: &LogHandle) {
+fn start_exit_watchdog(limit: Duration, exit: Exit, log: &LogHandle) {
     let log = log.clone();
     let end = move || {
         #[allow(clippy::disallowed_methods, reason = "it is a thread of its own")]
         thread::sleep(limit);
         tracing::warn!("shutdown timed out after {} s: forcing exit", limit.as_secs());
         log.flush();
-        crate::exit::at_once(exit);
+        crate::exit::terminate_now(exit);
     };
     if let Err(error) = thread::Builder::new().name("end".into()).spawn(end) {
         tracing::warn!("cannot start the shutdown watchdog: {error}");
@@ -183,7 +185,7 @@ impl Broker {
     async fn start(mut options: Options, monitor: &Handle) -> Result<Self, StartError> {
         check(&options)?;
         let open_files = OpenFiles::raise(&options);
-        open_files.bound(&mut options.nats);
+        open_files.cap_connections(&mut options.nats);
         let node = Node::new(options.limits.clone());
         let compute_threads = options.limits.pools.compute_threads();
         mainstem_schema_registry::set_compute_threads(compute_threads);
@@ -194,55 +196,63 @@ impl Broker {
             Arc::clone(&access),
             options.auth.system_account.clone(),
         ));
-        let mut others = Others::new(&options, &front);
-        let bridges = bridges::new(&options, &others.mqtt.front);
-        others.management.set_bridges(Arc::<Bridges>::clone(&bridges));
+        let mut frontends = Frontends::new(&options, &front);
+        let bridges = bridges::new(&options, &frontends.mqtt.front);
+        frontends.management.set_bridges(Arc::<Bridges>::clone(&bridges));
         announce::identity(&front, &options);
-        let mut cluster = cluster::Clustered::start(&options, &front, open_files.of_nodes())?;
+        let mut cluster = cluster::ClusterNode::start(&options, &front, open_files.max_peer_connections())?;
         if let Some(cluster) = &mut cluster {
-            cluster.grow(&options).await?;
+            cluster.convert_standalone(&options).await?;
             cluster.rename(&options).await?;
         }
-        let places = open_files.places();
+        let permits = open_files.permits();
         let bind = {
-            let (nats, places) = (options.nats.clone(), Arc::clone(&places));
-            move || front_nats::bind(&nats, &places)
+            let (nats, permits) = (options.nats.clone(), Arc::clone(&permits));
+            move || front_nats::bind(&nats, &permits)
         };
         // With a new store, bind first: launchers wait for the port, and creating a store on a busy disk is slow, so early
         // clients just wait briefly. An existing store may take much longer to open, so bind afterwards and let clients pick
         // another node.
         let early = streams::is_new(&options).then(&bind).transpose()?;
-        let streams = streams::start(&options, &front, &others, cluster.as_ref()).await?;
-        let guest = match &streams {
+        let streams = streams::start(&options, &front, &frontends, cluster.as_ref()).await?;
+        let client_only = match &streams {
             Some(_) => None,
-            None => streams::hand_over(&options, cluster.as_ref(), &front, &others),
+            None => streams::start_client_only(&options, cluster.as_ref(), &front, &frontends),
         };
         let bound = early.map_or_else(bind, Ok)?;
-        let is_public = access.users().admits_anonymous();
-        others.bind(&options, is_public, &places)?;
+        let admits_anonymous = access.users().admits_anonymous();
+        frontends.bind(&options, admits_anonymous, &permits)?;
         let (stop_workers, stopping) = watch::channel(false);
         let workers = {
-            let (front, install_others) = (Arc::clone(&front), others.installer());
+            let (front, install_frontends) = (Arc::clone(&front), frontends.installer());
             let install = move |worker: &_| {
                 Local::install(worker, &front);
-                install_others(worker);
+                install_frontends(worker);
             };
             node.start(install, stopping)?
         };
         let (stop_admin, stopping) = watch::channel(false);
         let admin_tls = monitoring::tls(&options)?.map(watch::Sender::new);
         let tls = admin_tls.as_ref().map(watch::Sender::subscribe);
-        let shown = streams::Shown::default();
-        shown.set(streams.as_ref());
+        let current_streams = streams::CurrentStreams::default();
+        current_streams.set(streams.as_ref());
         let readiness = Arc::new(Readiness::default());
-        let fronts = (&front, &others, &bridges);
-        let admin = monitoring::start(&options, tls, fronts, (&shown, &readiness), stopping, monitor).await?;
+        let fronts = (&front, &frontends, &bridges);
+        let admin = monitoring::start(
+            &options,
+            tls,
+            fronts,
+            (&current_streams, &readiness),
+            stopping,
+            monitor,
+        )
+        .await?;
         announce::admin(&options, &admin);
         if let Some(cluster) = &mut cluster {
             cluster.await_links().await;
         }
         let serving = bound.serve(front);
-        others.open();
+        frontends.open();
         announce::listening(&options, &serving.front.listening());
         if let Some(cluster) = &mut cluster {
             let streams = streams.as_ref().map(|running| Arc::clone(&running.streams));
@@ -254,7 +264,7 @@ impl Broker {
             options,
             open_files,
             serving,
-            others,
+            frontends,
             bridges,
             fixtures: None,
             admin,
@@ -264,8 +274,8 @@ impl Broker {
             workers,
             files: files::Files::default(),
             streams,
-            shown,
-            guest,
+            current_streams,
+            client_only,
             cluster,
             readiness,
         };
@@ -277,7 +287,7 @@ impl Broker {
                 .map(|running| Arc::clone(&running.streams)),
         );
         broker.files = files::write(&broker.options, &broker.listening())?;
-        announce::exposure(&broker);
+        announce::warn_if_exposed(&broker);
         announce::console(&broker);
         announce::ready();
         Ok(broker)
@@ -285,9 +295,9 @@ impl Broker {
 
     /// Resolves when the process must restart: its store has to be reopened, or damage is detected and peers have copies of the
     /// lost data. A node without peers keeps serving reads instead.
-    fn damage(&self) -> impl Future<Output = StartError> + use<> {
-        let (shown, options) = (self.shown.clone(), self.options.clone());
+    fn restart_needed(&self) -> impl Future<Output = StartError> + use<> {
+        let (current_streams, options) = (self.current_streams.clone(), self.options.clone());
         let is_clustered = self.cluster.is_some();
-        async move { damage::met(&shown, &options, is_clustered).await }
+        async move { damage::wait_for_restart_cause(&current_streams, &options, is_clustered).await }
     }
 }

@@ -4,7 +4,7 @@ use mainstem_config::options::Options;
 use tokio::time::timeout;
 
 use super::process::{files, systemd};
-use super::{Broker, Reload, TELLING, announce, bridges, cluster, monitoring, streams};
+use super::{Broker, NOTIFY_TIMEOUT, Reload, announce, bridges, cluster, monitoring, streams};
 use crate::logging::LogHandle;
 
 impl Broker {
@@ -12,7 +12,7 @@ impl Broker {
     pub(super) async fn reload(&mut self, log: &LogHandle, reload: &Reload) {
         systemd::reloading();
         let outcome = match reload(&self.options) {
-            Ok(new) => self.take_over(new, log).await,
+            Ok(new) => self.apply_options(new, log).await,
             Err(error) => Err(error),
         };
         match outcome {
@@ -22,9 +22,9 @@ impl Broker {
         systemd::ready();
     }
 
-    async fn take_over(&mut self, mut new: Options, log: &LogHandle) -> Result<(), String> {
-        self.open_files.bound(&mut new.nats);
-        let kept = keep_what_is_fixed(&self.options, &mut new);
+    async fn apply_options(&mut self, mut new: Options, log: &LogHandle) -> Result<(), String> {
+        self.open_files.cap_connections(&mut new.nats);
+        let needs_restart = revert_restart_only_settings(&self.options, &mut new);
         if let Some(listener) = new.bypassed_certificates().next() {
             return Err(format!(
                 "{listener}.tls.plaintext_port stays open until a restart, and would admit anonymous clients"
@@ -33,39 +33,42 @@ impl Broker {
         let cluster_tls = new.cluster.tls.as_ref().map(cluster::tls).transpose();
         let cluster_tls = cluster_tls.map_err(|error| error.to_string())?;
         let monitoring = monitoring::tls(&new).map_err(|error| error.to_string())?;
-        let nats = self.serving.renew(new.nats.clone());
+        let nats = self.serving.prepare_reload(new.nats.clone());
         let nats = nats.map_err(|error| error.to_string())?;
-        let others = self.others.renew(&new).map_err(|error| error.to_string())?;
+        let frontends = self
+            .frontends
+            .prepare_reload(&new)
+            .map_err(|error| error.to_string())?;
         let front = &self.serving.front;
         let was_open = front.access.users().admits_anonymous();
         front.access.reload(&new.auth, &front.node.accounts);
         self.serving.reload(nats).await;
-        self.others.reload(others).await;
+        self.frontends.reload(frontends).await;
         if let Some(running) = &self.streams {
             running.queues.reauthorize().await;
         }
         let is_open = front.access.users().admits_anonymous();
-        self.others.rebind(&new, is_open).await;
+        self.frontends.rebind(&new, is_open).await;
         if is_open && !was_open {
             tracing::warn!("clients can now connect without credentials");
-            announce::exposure(self);
+            announce::warn_if_exposed(self);
         }
         for warning in &new.warnings {
             tracing::warn!("{warning}");
         }
-        for setting in &kept {
+        for setting in &needs_restart {
             tracing::warn!("{setting} changed in the configuration: the change takes effect after a restart");
         }
-        if let (Some(shown), Some(monitoring)) = (&self.admin_tls, monitoring) {
-            shown.send_replace(monitoring);
+        if let (Some(sender), Some(monitoring)) = (&self.admin_tls, monitoring) {
+            sender.send_replace(monitoring);
         }
         if let Some(cluster) = &self.cluster {
-            cluster_tls.iter().for_each(|tls| cluster.renew(tls));
-            cluster.tell_urls(&self.serving.front);
+            cluster_tls.iter().for_each(|tls| cluster.renew_tls(tls));
+            cluster.advertise_urls(&self.serving.front);
         }
         self.reload_streams(&mut new).await;
-        if let Some(guest) = &self.guest {
-            guest.tap_accounts();
+        if let Some(client_only) = &self.client_only {
+            client_only.tap_accounts();
         }
         bridges::set(&self.bridges, &new).await;
         self.write_files(&new);
@@ -89,14 +92,14 @@ impl Broker {
             (Some(running), false) => {
                 self.stop_fixtures().await;
                 // Pending pull requests that are not ended within the timeout get no notification.
-                let _ = timeout(TELLING, running.streams.end_requests()).await;
-                self.shown.set(None);
-                running.end().await;
+                let _ = timeout(NOTIFY_TIMEOUT, running.streams.end_requests()).await;
+                self.current_streams.set(None);
+                running.shut_down().await;
                 tracing::info!("Streams are disabled; stored data is retained");
             }
-            (None, true) => match streams::start(new, &self.serving.front, &self.others, None).await {
+            (None, true) => match streams::start(new, &self.serving.front, &self.frontends, None).await {
                 Ok(running) => {
-                    self.shown.set(running.as_ref());
+                    self.current_streams.set(running.as_ref());
                     self.streams = running;
                 }
                 Err(error) => {
@@ -112,12 +115,12 @@ impl Broker {
     pub(super) fn listening(&self) -> files::Listening {
         files::Listening {
             front: self.serving.front.listening(),
-            mqtt: self.others.mqtt.listening(),
-            stomp: self.others.stomp.listening(),
-            amqp: self.others.amqp.listening(),
-            kafka: self.others.kafka.listening(),
-            kafka_external: self.others.kafka_external.listening(),
-            http: self.others.http.each_ref().map(|http| http.listening()),
+            mqtt: self.frontends.mqtt.listening(),
+            stomp: self.frontends.stomp.listening(),
+            amqp: self.frontends.amqp.listening(),
+            kafka: self.frontends.kafka.listening(),
+            kafka_external: self.frontends.kafka_external.listening(),
+            http: self.frontends.http.each_ref().map(|http| http.listening()),
             monitoring: self.admin.addr,
             cluster: self.cluster.as_ref().map(|cluster| cluster.bound),
         }
@@ -139,9 +142,9 @@ impl Broker {
 
 /// Names of the changed settings that need a restart.
 #[derive(Default)]
-struct Fixed(Vec<&'static str>);
+struct RestartRequired(Vec<&'static str>);
 
-impl Fixed {
+impl RestartRequired {
     fn keep<T: PartialEq + Clone>(&mut self, setting: &'static str, old: &T, new: &mut T) {
         if old != new {
             self.0.push(setting);
@@ -152,13 +155,13 @@ impl Fixed {
 
 /// Reverts changes of plaintext ports. If a `tls` section is added or removed together with its plaintext port, the entire
 /// section waits for the restart.
-fn keep_plaintext_ports(old: &Options, new: &mut Options, fixed: &mut Fixed) {
+fn keep_plaintext_ports(old: &Options, new: &mut Options, pending: &mut RestartRequired) {
     for (section, new) in new.client_tls_mut() {
         let old = old
             .client_tls()
             .find_map(|(other, tls)| (other == section).then_some(tls));
         if old.and_then(|tls| tls.plaintext_port) != new.as_ref().and_then(|tls| tls.plaintext_port) {
-            fixed.0.push("tls.plaintext_port");
+            pending.0.push("tls.plaintext_port");
             match (old, new) {
                 (Some(old), Some(new)) => new.plaintext_port = old.plaintext_port,
                 (old, new) => *new = old.cloned(),
@@ -168,14 +171,14 @@ fn keep_plaintext_ports(old: &Options, new: &mut Options, fixed: &mut Fixed) {
 }
 
 /// Reverts the settings in `new` that cannot change at run time, and returns the names of those that differed.
-fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
-    let mut fixed = Fixed::default();
+fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'static str> {
+    let mut pending = RestartRequired::default();
     // These ports are already bound, and known to clients, peers and probes.
-    fixed.keep("the client port", &old.nats.listen, &mut new.nats.listen);
-    fixed.keep("nats.port", &old.nats.is_port_off, &mut new.nats.is_port_off);
+    pending.keep("the client port", &old.nats.listen, &mut new.nats.listen);
+    pending.keep("nats.port", &old.nats.is_port_off, &mut new.nats.is_port_off);
     match (&old.nats.websocket, &mut new.nats.websocket) {
-        (Some(old), Some(new)) => fixed.keep("the WebSocket port", &old.listen, &mut new.listen),
-        (old, new) => fixed.keep("the WebSocket port", old, new),
+        (Some(old), Some(new)) => pending.keep("the WebSocket port", &old.listen, &mut new.listen),
+        (old, new) => pending.keep("the WebSocket port", old, new),
     }
     let mqtt = |options: &Options| {
         let mqtt = &options.mqtt;
@@ -183,7 +186,7 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
         (mqtt.enabled, mqtt.host.clone(), mqtt.port, websocket)
     };
     if mqtt(old) != mqtt(new) {
-        fixed.keep("the MQTT port", &old.mqtt, &mut new.mqtt);
+        pending.keep("the MQTT port", &old.mqtt, &mut new.mqtt);
     }
     let stomp = |options: &Options| {
         let stomp = &options.stomp;
@@ -191,14 +194,14 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
         (stomp.enabled, stomp.host.clone(), stomp.port, websocket)
     };
     if stomp(old) != stomp(new) {
-        fixed.keep("the STOMP port", &old.stomp, &mut new.stomp);
+        pending.keep("the STOMP port", &old.stomp, &mut new.stomp);
     }
     let amqp = |options: &Options| {
         let amqp = &options.amqp;
         (amqp.enabled, amqp.host.clone(), amqp.port)
     };
     if amqp(old) != amqp(new) {
-        fixed.keep("the AMQP port", &old.amqp, &mut new.amqp);
+        pending.keep("the AMQP port", &old.amqp, &mut new.amqp);
     }
     let kafka = |options: &Options| {
         let kafka = &options.kafka;
@@ -209,61 +212,61 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
         (kafka.enabled, kafka.host.clone(), kafka.port, external)
     };
     if kafka(old) != kafka(new) {
-        fixed.keep("the Kafka port", &old.kafka, &mut new.kafka);
+        pending.keep("the Kafka port", &old.kafka, &mut new.kafka);
     }
     for (old, new) in old.http.iter().zip(&mut new.http) {
         let mut address = (new.enabled, new.host.take(), new.port);
-        fixed.keep(
+        pending.keep(
             "an HTTP port",
             &(old.enabled, old.host.clone(), old.port),
             &mut address,
         );
         (new.enabled, new.host, new.port) = address;
     }
-    keep_plaintext_ports(old, new, &mut fixed);
-    fixed.keep("the monitoring port", &old.admin, &mut new.admin);
+    keep_plaintext_ports(old, new, &mut pending);
+    pending.keep("the monitoring port", &old.admin, &mut new.admin);
     // Peers know this node by its name, and stream placement depends on its tags.
-    fixed.keep("server_name", &old.nats.server_name, &mut new.nats.server_name);
+    pending.keep("server_name", &old.nats.server_name, &mut new.nats.server_name);
     let tls = new.cluster.tls.take();
     new.cluster.tls.clone_from(&old.cluster.tls);
-    fixed.keep("cluster", &old.cluster, &mut new.cluster);
+    pending.keep("cluster", &old.cluster, &mut new.cluster);
     match (&mut new.cluster.tls, tls) {
         (Some(old), Some(new)) => *old = new,
-        (old, mut new) => fixed.keep("cluster tls", old, &mut new),
+        (old, mut new) => pending.keep("cluster tls", old, &mut new),
     }
     // Connections were assigned to the system account when they authenticated.
-    fixed.keep(
+    pending.keep(
         "system_account",
         &old.auth.system_account,
         &mut new.auth.system_account,
     );
     // These limits sized the threads and their buffers at startup.
-    fixed.keep(
+    pending.keep(
         "max_pending and other process limits",
         &old.limits,
         &mut new.limits,
     );
     if old.cluster.listen.is_some() {
         // Peers rely on this node's replicas.
-        fixed.keep("streams", &old.streams.enabled, &mut new.streams.enabled);
+        pending.keep("streams", &old.streams.enabled, &mut new.streams.enabled);
     }
     if old.streams.enabled && new.streams.enabled {
-        fixed.keep("the data directory", &old.data_dir, &mut new.data_dir);
+        pending.keep("the data directory", &old.data_dir, &mut new.data_dir);
         // The store's caches and the API's domain are fixed when streams start.
         let (old_api, new_api) = (&old.streams, &mut new.streams);
-        fixed.keep("streams.domain", &old_api.domain, &mut new_api.domain);
-        fixed.keep("streams.strict", &old_api.strict, &mut new_api.strict);
-        fixed.keep(
+        pending.keep("streams.domain", &old_api.domain, &mut new_api.domain);
+        pending.keep("streams.strict", &old_api.strict, &mut new_api.strict);
+        pending.keep(
             "streams.max_ack_pending, streams.max_request_batch, streams.max_batch_* or streams.max_duplicate_window",
             &old_api.limits,
             &mut new_api.limits,
         );
-        let streams = old.streams.with_what_changes(&new.streams);
-        fixed.keep(
+        let streams = old.streams.with_reloadable_from(&new.streams);
+        pending.keep(
             "stream cache sizes or streams.min_free",
             &streams,
             &mut new.streams,
         );
     }
-    fixed.0
+    pending.0
 }

@@ -6,24 +6,24 @@ use std::time::{Duration, Instant};
 use front_nats::CloseReason;
 use mainstem_config::options::Personality;
 
-use super::changes::Changes;
+use super::config_watcher::ConfigWatcher;
 use super::process::signals::{Signals, Trapped};
 use super::process::systemd;
-use super::{Broker, Reload, TELLING};
+use super::{Broker, NOTIFY_TIMEOUT, Reload};
 use crate::logging::LogHandle;
 
 impl Broker {
-    pub(super) async fn answer_signals(
+    pub(super) async fn handle_signals(
         &mut self,
         signals: &mut Signals,
-        mut changes: Changes,
+        mut config_watcher: ConfigWatcher,
         log: &LogHandle,
         reload: &Reload,
     ) -> ExitCode {
         loop {
             let trapped = tokio::select! {
                 trapped = signals.next() => trapped,
-                () = changes.next(&self.options, reload) => Trapped::Reload,
+                () = config_watcher.next(&self.options, reload) => Trapped::Reload,
             };
             match trapped {
                 Trapped::Interrupt | Trapped::Terminate
@@ -31,7 +31,7 @@ impl Broker {
                 {
                     tokio::select! {
                         () = self.drain() => {}
-                        () = signals.another_stop() => tracing::info!("shutting down immediately"),
+                        () = signals.next_stop() => tracing::info!("shutting down immediately"),
                     }
                     return ExitCode::SUCCESS;
                 }
@@ -64,40 +64,44 @@ impl Broker {
         self.stop_fixtures().await;
         self.bridges.stop().await;
         self.leave_groups(timeout / 2).await;
-        self.hide();
-        let rest = timeout.saturating_sub(began.elapsed());
-        tracing::info!("draining connections for at most {} ms", rest.as_millis());
-        tokio::join!(self.others.drain(rest), self.serving.drain(rest));
+        self.stop_advertising();
+        let remaining = timeout.saturating_sub(began.elapsed());
+        tracing::info!("draining connections for at most {} ms", remaining.as_millis());
+        tokio::join!(self.frontends.drain(remaining), self.serving.drain(remaining));
     }
 
     /// Like [`drain`](Self::drain), but with nats-server's lame duck behavior and timeouts.
     async fn lame_duck(&mut self) {
         let began = Instant::now();
         let config = self.serving.front.config.load_full();
-        let whole = Duration::from_millis(config.lame_duck_duration_ms);
-        systemd::stopping(whole);
+        let duration = Duration::from_millis(config.lame_duck_duration_ms);
+        systemd::stopping(duration);
         let grace = Duration::from_millis(config.lame_duck_grace_ms);
         self.stop_fixtures().await;
         self.bridges.stop().await;
-        self.leave_groups(whole / 2).await;
+        self.leave_groups(duration / 2).await;
         tracing::info!("Entering lame duck mode, stop accepting new clients");
-        self.hide();
-        let rest = whole.saturating_sub(began.elapsed());
-        tokio::join!(self.others.drain(rest), self.serving.lame_duck(rest, grace));
+        self.stop_advertising();
+        let remaining = duration.saturating_sub(began.elapsed());
+        tokio::join!(
+            self.frontends.drain(remaining),
+            self.serving.lame_duck(remaining, grace)
+        );
     }
 
     /// Marks the node as not ready, and stops advertising it to the cluster's clients.
-    fn hide(&self) {
+    fn stop_advertising(&self) {
         self.readiness.leave();
         if let Some(cluster) = &self.cluster {
-            cluster.hide_urls();
+            cluster.withdraw_urls();
         }
     }
 
     /// Waits until all groups have a quorum without this node.
-    async fn leave_groups(&self, at_most: Duration) {
+    async fn leave_groups(&self, timeout: Duration) {
         let Some(streams) = &self.streams else { return };
-        let left = tokio::time::timeout(at_most, streams.streams.controller().can_do_without()).await;
+        let left =
+            tokio::time::timeout(timeout, streams.streams.controller().wait_until_safe_to_stop()).await;
         if left.is_err() {
             tracing::warn!("some groups will have no quorum while this node is down");
         }
@@ -108,10 +112,10 @@ impl Broker {
         self.stop_fixtures().await;
         self.bridges.stop().await;
         self.serving.stop_accepting().await;
-        self.others.drain(TELLING).await;
+        self.frontends.drain(NOTIFY_TIMEOUT).await;
         if let Some(streams) = &self.streams {
             // Pending pull requests that are not ended within the timeout only see their connection close.
-            let _ = tokio::time::timeout(TELLING, streams.streams.end_requests()).await;
+            let _ = tokio::time::timeout(NOTIFY_TIMEOUT, streams.streams.end_requests()).await;
         }
         self.serving.close_all(&CloseReason::ServerShutdown).await;
         self.readiness.leave();

@@ -71,10 +71,10 @@ fn word(text: &str) -> Result<String, &'static str> {
 /// The file cannot be written, or there is no such user.
 pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
     let Some(file) = file else {
-        let why = "specify the users file with --file or MAINSTEM_AUTH_USERS_FILE";
-        return Err(Failure::new(Exit::Usage, why));
+        let message = "specify the users file with --file or MAINSTEM_AUTH_USERS_FILE";
+        return Err(Failure::new(Exit::Usage, message));
     };
-    let done = match verb {
+    let result = match verb {
         Verb::Import(args) => return import::run(args, file),
         Verb::Set {
             name,
@@ -95,35 +95,35 @@ pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
         }
         Verb::Rm { name } => edit(file, |text| {
             let rest = without(&text, name);
-            rest.ok_or_else(|| Refused::NoUser(format!("{} has no user {name:?}", file.display())))
+            rest.ok_or_else(|| EditError::NoUser(format!("{} has no user {name:?}", file.display())))
         }),
     };
-    done.map_err(|refused| refused.failure(file))?;
+    result.map_err(|error| error.failure(file))?;
     eprintln!("users file updated; send SIGHUP to a running broker to reload it");
     Ok(Exit::Ok)
 }
 
 /// The reason why an edit left the file unchanged.
 #[derive(Debug)]
-enum Refused {
+enum EditError {
     Io(io::Error),
     NoUser(String),
 }
 
-impl From<io::Error> for Refused {
+impl From<io::Error> for EditError {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
 }
 
-impl Refused {
+impl EditError {
     fn failure(self, file: &Path) -> Failure {
         match self {
             Self::Io(error) => {
-                let why = format!("cannot change {}: {error}", file.display());
-                Failure::new(Exit::IoError, why)
+                let message = format!("cannot change {}: {error}", file.display());
+                Failure::new(Exit::IoError, message)
             }
-            Self::NoUser(why) => Failure::new(Exit::General, why),
+            Self::NoUser(message) => Failure::new(Exit::General, message),
         }
     }
 }
@@ -131,12 +131,12 @@ impl Refused {
 /// Prompts for the password twice on a terminal, and otherwise reads it from standard input.
 fn password(name: &str) -> Result<String, Failure> {
     let failure = |error| Failure::new(Exit::IoError, format!("cannot read the password: {error}"));
-    let wrong = |why: &str| Err(Failure::new(Exit::Usage, why));
+    let usage_error = |message: &str| Err(Failure::new(Exit::Usage, message));
     let text = if io::stdin().is_terminal() {
-        let ask = |prompt: String| rpassword::prompt_password(prompt).map_err(failure);
-        let text = ask(format!("Password for {name}: "))?;
-        if ask("Repeat password: ".to_owned())? != text {
-            return wrong("the passwords do not match: nothing was changed");
+        let prompt_for = |prompt: String| rpassword::prompt_password(prompt).map_err(failure);
+        let text = prompt_for(format!("Password for {name}: "))?;
+        if prompt_for("Repeat password: ".to_owned())? != text {
+            return usage_error("the passwords do not match: nothing was changed");
         }
         text
     } else {
@@ -147,8 +147,8 @@ fn password(name: &str) -> Result<String, Failure> {
         mainstem_text::text::decode(&bytes).map_err(failure)?
     };
     match secret::read(&text) {
-        None => wrong("the password is empty: nothing was changed"),
-        Some(password) if password.len() > MAX_PASSWORD_BYTES => wrong(&format!(
+        None => usage_error("the password is empty: nothing was changed"),
+        Some(password) if password.len() > MAX_PASSWORD_BYTES => usage_error(&format!(
             "the password exceeds {MAX_PASSWORD_BYTES} bytes: nothing was changed"
         )),
         Some(password) => Ok(password.to_owned()),
@@ -157,25 +157,25 @@ fn password(name: &str) -> Result<String, Failure> {
 
 /// Returns `text` with the user's line replaced by `new`, or `new` appended. An account or role that `new` omits is kept.
 fn set(text: &str, new: Line<'_>) -> String {
-    let mut whole = String::with_capacity(text.len() + 200);
+    let mut output = String::with_capacity(text.len() + 200);
     let name = new.name;
     let mut new = Some(new);
     for line in text.lines() {
         if name_of(line) != Some(name) {
-            whole.push_str(line);
-            whole.push('\n');
+            output.push_str(line);
+            output.push('\n');
         } else if let Some(mut new) = new.take() {
             if let Ok(Some(old)) = Line::read(line) {
                 new.account = new.account.or(old.account);
                 new.role = new.role.or(old.role);
             }
-            whole.push_str(&format!("{new}\n"));
+            output.push_str(&format!("{new}\n"));
         }
     }
     if let Some(new) = new {
-        whole.push_str(&format!("{new}\n"));
+        output.push_str(&format!("{new}\n"));
     }
-    whole
+    output
 }
 
 /// Returns `text` without the user's line; `None` if there is no such user.
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_keeps_its_place_and_what_is_not_said() {
+    fn set_keeps_the_position_and_omitted_fields() {
         let text = "# devices\na x role=r\n\n b y  account=A role=r\nab z";
         assert_eq!(
             set(text, line("b", Some("s"))),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_is_removed_and_nobody_else() {
+    fn removal_affects_only_the_named_user() {
         assert_eq!(without("# a\na x\nab y\n", "a").as_deref(), Some("# a\nab y\n"));
         assert_eq!(without("a x\n", "b"), None);
         assert_eq!(without("# a\n", "#"), None);

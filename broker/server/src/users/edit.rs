@@ -24,13 +24,13 @@ pub fn edit<E: From<io::Error>>(
         Err(error) if error.kind() == io::ErrorKind::NotFound => path.to_owned(),
         path => path?,
     };
-    let folder = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+    let dir = match path.parent() {
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),
     };
-    let folder = File::open(folder)?;
+    let dir = File::open(dir)?;
     // Lock the directory, because each edit replaces the file's inode. Closing the directory releases the lock.
-    flock(&folder, FlockOperation::LockExclusive).map_err(io::Error::from)?;
+    flock(&dir, FlockOperation::LockExclusive).map_err(io::Error::from)?;
     let old = match mainstem_config::users::file::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         text => Some((text?, fs::metadata(&path)?)),
@@ -48,7 +48,7 @@ pub fn edit<E: From<io::Error>>(
         let _ = fs::remove_file(temporary);
         return Err(error.into());
     }
-    folder.sync_all()?;
+    dir.sync_all()?;
     Ok(())
 }
 
@@ -82,9 +82,9 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_its_mode_and_its_links() {
-        let folder = tempfile::tempdir().unwrap();
-        let [file, link] = ["users", "link"].map(|name| folder.path().join(name));
+    fn edit_preserves_mode_and_symlinks() {
+        let dir = tempfile::tempdir().unwrap();
+        let [file, link] = ["users", "link"].map(|name| dir.path().join(name));
         append(&file, "a");
         assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o600);
         fs::set_permissions(&file, Permissions::from_mode(0o640)).unwrap();
@@ -93,13 +93,13 @@ mod tests {
         assert!(link.is_symlink());
         assert_eq!(fs::read_to_string(&file).unwrap(), "a\nb\n");
         assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o640);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
     }
 
     #[test]
     fn a_change_that_fails_changes_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("users");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("users");
         append(&file, "a");
         let failed = edit(&file, |_| Err(io::Error::other("no")));
         assert_eq!(failed.unwrap_err().to_string(), "no");
@@ -107,9 +107,9 @@ mod tests {
     }
 
     #[test]
-    fn nobody_overwrites_what_another_one_writes() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("users");
+    fn concurrent_edits_are_not_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("users");
         thread::scope(|scope| {
             for writer in 0..4 {
                 let file = &file;

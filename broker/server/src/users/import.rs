@@ -45,16 +45,20 @@ pub fn run(args: &ImportArgs, file: &Path) -> Result<Exit, Failure> {
         lines,
     })?;
 
-    let unchanged = |error: io::Error| {
+    let write_failure = |error: io::Error| {
         Failure::new(
             Exit::IoError,
             format!("cannot change {}: {error}", file.display()),
         )
     };
-    let yaml = import.yaml(&std::path::absolute(file).map_err(unchanged)?.to_string_lossy());
+    let yaml = import.yaml(
+        &std::path::absolute(file)
+            .map_err(write_failure)?
+            .to_string_lossy(),
+    );
     if !config::is_within_limits(&yaml) {
-        let why = "the roles exceed the size of a configuration file: replace per-user topic rules with pattern rules";
-        return Err(Failure::new(Exit::Config, why));
+        let message = "the roles exceed the size of a configuration file: replace per-user topic rules with pattern rules";
+        return Err(Failure::new(Exit::Config, message));
     }
     edit(file, |text| -> io::Result<String> {
         let merged = merge(&text, &import)?;
@@ -62,7 +66,7 @@ pub fn run(args: &ImportArgs, file: &Path) -> Result<Exit, Failure> {
         io::stdout().lock().write_all(yaml.as_bytes())?;
         Ok(merged)
     })
-    .map_err(unchanged)?;
+    .map_err(write_failure)?;
     for warning in &import.warnings {
         eprintln!("warning: {warning}");
     }
@@ -79,7 +83,7 @@ pub fn run(args: &ImportArgs, file: &Path) -> Result<Exit, Failure> {
 fn merge(text: &str, import: &Import<'_>) -> io::Result<String> {
     let mut merged = String::new();
     for (index, text) in text.lines().enumerate() {
-        let invalid = |why: String| io::Error::other(format!("line {}: {why}", index + 1));
+        let invalid = |message: String| io::Error::other(format!("line {}: {message}", index + 1));
         let line = Line::read(text)
             .map_err(|_| invalid("expected NAME PASSWORD [account=NAME] [role=NAME]".to_owned()))?;
         let was_imported = line.is_some_and(|line| {

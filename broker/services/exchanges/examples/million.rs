@@ -44,13 +44,13 @@ async fn bind_some(topology: Arc<Topology>, first: usize) {
 }
 
 /// The average latency of one bind or unbind.
-async fn one_more(topology: &Topology) -> Duration {
+async fn change_latency(topology: &Topology) -> Duration {
     let began = Instant::now();
     for _ in 0..100 {
         bind(topology, "amq.topic", "one more", "one.more").await;
         unbind(topology, "amq.topic", "one more", "one.more").await;
     }
-    each(began.elapsed(), 200)
+    average(began.elapsed(), 200)
 }
 
 fn resident_mib() -> usize {
@@ -59,19 +59,19 @@ fn resident_mib() -> usize {
     (resident * 4096) >> 20
 }
 
-fn each(elapsed: Duration, count: usize) -> Duration {
+fn average(elapsed: Duration, count: usize) -> Duration {
     elapsed / count as u32
 }
 
 #[tokio::main(worker_threads = 2)]
 async fn main() {
-    let folder = tempfile::tempdir().unwrap();
-    let open = || Storage::open(folder.path(), Options::default()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let open = || Storage::open(dir.path(), Options::default()).unwrap();
     let storage = open();
     let node = Node::start(storage.log.clone(), storage.state.clone(), None).await;
     let topology = node.topology().await;
 
-    println!("the first one: {:?}", one_more(&topology).await);
+    println!("the first one: {:?}", change_latency(&topology).await);
 
     let began = Instant::now();
     let clients = (0..CLIENTS).map(|first| tokio::spawn(bind_some(Arc::clone(&topology), first)));
@@ -80,7 +80,7 @@ async fn main() {
     }
     println!("{BINDINGS} bindings by {CLIENTS} clients: {:?}", began.elapsed());
 
-    println!("one more: {:?}", one_more(&topology).await);
+    println!("one more: {:?}", change_latency(&topology).await);
 
     for (number, routed) in [(500_000, "orders.500000"), (500_001, "site.500001.7.alarm")] {
         let began = Instant::now();
@@ -90,7 +90,7 @@ async fn main() {
         println!(
             "{} {routed}: {:?}",
             exchange(number),
-            each(began.elapsed(), ROUNDS)
+            average(began.elapsed(), ROUNDS)
         );
     }
 

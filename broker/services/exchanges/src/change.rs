@@ -10,12 +10,12 @@ use tokio::time::Instant;
 use wire_amqp::Table;
 
 use crate::Refusal;
-use crate::catalog::{Catalog, Known};
+use crate::catalog::{Catalog, ExchangeEntry};
 use crate::exchange::{Destination, Exchange, is_reserved, seq_of};
 use crate::owners::Owners;
-use crate::row::{self, BindingRow, Place, Row, To};
+use crate::row::{self, BindingRow, BindingTarget, Row, RowRef};
 use crate::rows::TABLE;
-use crate::topology::{CHANGES, Topology};
+use crate::topology::{MAX_CONCURRENT_CHANGES, Topology};
 
 /// Limit for names and binding keys: an AMQP short string.
 const MAX_NAME_BYTES: usize = 255;
@@ -23,22 +23,22 @@ const MAX_ARGUMENTS_BYTES: usize = 16 << 10;
 /// Limit for the total weight of an account's consistent-hash bindings. Each unit takes about 10 KiB.
 const MAX_HASH_WEIGHT: usize = 20_000;
 /// Maximum bindings removed by one row.
-const REMOVED_TOGETHER: usize = 4_096;
+const MAX_REMOVAL_BATCH: usize = 4_096;
 
 /// How long a change is retried without a leader or under contention.
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(50);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The write that a change needs, according to the local catalog.
-enum Step {
+enum WritePlan {
     /// No write is needed: the change has been in effect since this sequence.
-    None(u64),
+    AlreadyApplied(u64),
     Write(Vec<u8>, Owners),
     /// Writes the row only if nothing else was written to the stream since the decision.
-    WriteAlone(Vec<u8>),
+    WriteExclusive(Vec<u8>),
 }
 
-type Decision = Result<Step, Refusal>;
+type Decision = Result<WritePlan, Refusal>;
 
 /// Each method returns once its change is committed, and every node that is routing has applied it.
 impl Topology {
@@ -51,19 +51,19 @@ impl Topology {
         check_name("the exchange name", name.as_bytes())?;
         check_arguments(&exchange.arguments)?;
         exchange.parse_kind()?;
-        let max = self.hub.limits().exchanges;
+        let max = self.shared.limits().exchanges;
         let user = user.filter(|_| exchange.alternate().is_some());
         let new_owners = |catalog: &Catalog| {
-            catalog.joined_by(Place::of_exchange(seq_of(catalog.exchange(name)?.number)?), user)
+            catalog.joined_by(RowRef::of_exchange(seq_of(catalog.exchange(name)?.number)?), user)
         };
         let has_new_owner = new_owners(&self.catalog()).is_some();
-        let records_owner = has_new_owner && self.hub.streams.level_4().await?.is_some();
+        let records_owner = has_new_owner && self.shared.streams.require_format_4().await?.is_some();
         self.change(1, |catalog| match catalog.exchange(name) {
-            Some(known) => {
-                known.exchange.check_same(name, exchange)?;
+            Some(entry) => {
+                entry.exchange.check_equivalent(name, exchange)?;
                 Ok(match new_owners(catalog).filter(|_| records_owner) {
-                    Some(owners) => Step::Write(Row::AlternateOwners(known.number).encode(), owners),
-                    None => Step::None(seq_of(known.number).unwrap_or(0)),
+                    Some(owners) => WritePlan::Write(Row::AlternateOwners(entry.number).encode(), owners),
+                    None => WritePlan::AlreadyApplied(seq_of(entry.number).unwrap_or(0)),
                 })
             }
             None if is_reserved(name) => Err(Refusal::Reserved(name.into())),
@@ -71,7 +71,7 @@ impl Topology {
                 what: "exchanges",
                 max,
             }),
-            None => Ok(Step::Write(
+            None => Ok(WritePlan::Write(
                 Row::Exchange(name, exchange.clone()).encode(),
                 Owners::of(user),
             )),
@@ -87,15 +87,15 @@ impl Topology {
         if is_reserved(name) {
             return Err(Refusal::Reserved(name.into()));
         }
-        self.change(if if_unused { CHANGES } else { 1 }, |catalog| {
-            let Some(known) = catalog.exchange(name) else {
-                return Ok(Step::None(catalog.last_seq));
+        self.change(if if_unused { MAX_CONCURRENT_CHANGES } else { 1 }, |catalog| {
+            let Some(entry) = catalog.exchange(name) else {
+                return Ok(WritePlan::AlreadyApplied(catalog.last_seq));
             };
-            if if_unused && known.bindings > 0 {
+            if if_unused && entry.bindings > 0 {
                 return Err(Refusal::InUse(name.into()));
             }
-            let seq = seq_of(known.number).unwrap_or(0);
-            Ok(removal(catalog, vec![Place::of_exchange(seq)], if_unused))
+            let seq = seq_of(entry.number).unwrap_or(0);
+            Ok(removal(catalog, vec![RowRef::of_exchange(seq)], if_unused))
         })
         .await
     }
@@ -114,17 +114,17 @@ impl Topology {
         arguments: &Table<'_>,
         user: Option<&str>,
     ) -> Result<(), Refusal> {
-        let wanted = Wanted::new(source, destination, key, arguments)?;
-        let max = self.hub.limits().bindings;
+        let spec = BindingSpec::new(source, destination, key, arguments)?;
+        let max = self.shared.limits().bindings;
         self.change(1, |catalog| {
-            let (known, row) = wanted.row(catalog)?;
-            if let Some(place) = catalog.find(known.number, &row) {
-                return Ok(match catalog.joined_by(place, user) {
-                    Some(owners) => Step::Write(row, owners),
-                    None => Step::None(place.seq),
+            let (entry, row) = spec.row(catalog)?;
+            if let Some(row_ref) = catalog.find(entry.number, &row) {
+                return Ok(match catalog.joined_by(row_ref, user) {
+                    Some(owners) => WritePlan::Write(row, owners),
+                    None => WritePlan::AlreadyApplied(row_ref.seq),
                 });
             }
-            let kind = known.exchange.parse_kind()?;
+            let kind = entry.exchange.parse_kind()?;
             kind.check_binding(key, arguments)?;
             if matches!(kind, crate::matching::Kind::ConsistentHash(_))
                 && self.view.load().hash_weight() >= MAX_HASH_WEIGHT
@@ -141,8 +141,10 @@ impl Topology {
                 });
             }
             match destination {
-                Destination::Queue(name) if catalog.has_clash(name) => Err(Refusal::Clash(name.into())),
-                _ => Ok(Step::Write(row, Owners::of(user))),
+                Destination::Queue(name) if catalog.has_hash_collision(name) => {
+                    Err(Refusal::HashCollision(name.into()))
+                }
+                _ => Ok(WritePlan::Write(row, Owners::of(user))),
             }
         })
         .await
@@ -159,10 +161,10 @@ impl Topology {
         key: &[u8],
         arguments: &Table<'_>,
     ) -> Result<(), Refusal> {
-        let wanted = Wanted::new(source, destination, key, arguments)?;
+        let spec = BindingSpec::new(source, destination, key, arguments)?;
         self.remove(|catalog| {
-            let (known, row) = wanted.row(catalog).ok()?;
-            catalog.find(known.number, &row).map(|place| vec![place])
+            let (entry, row) = spec.row(catalog).ok()?;
+            catalog.find(entry.number, &row).map(|row_ref| vec![row_ref])
         })
         .await
     }
@@ -171,11 +173,11 @@ impl Topology {
     ///
     /// # Errors
     /// [`Refusal::Failed`]
-    pub async fn forget_queue(&self, queue: &str) -> Result<(), Refusal> {
+    pub async fn unbind_queue(&self, queue: &str) -> Result<(), Refusal> {
         let target = Target::Queue(row::queue_number(queue));
         let next = |catalog: &Catalog| {
-            let places: Vec<_> = catalog.bindings_to(target).take(REMOVED_TOGETHER).collect();
-            Some(places).filter(|places| !places.is_empty())
+            let row_refs: Vec<_> = catalog.bindings_to(target).take(MAX_REMOVAL_BATCH).collect();
+            Some(row_refs).filter(|row_refs| !row_refs.is_empty())
         };
         loop {
             self.remove(next).await?;
@@ -186,33 +188,34 @@ impl Topology {
     }
 
     /// Removes the bindings that `find` selects. Other changes may run concurrently, unless an exchange is auto-deleted too.
-    async fn remove(&self, find: impl Fn(&Catalog) -> Option<Vec<Place>>) -> Result<(), Refusal> {
+    async fn remove(&self, find: impl Fn(&Catalog) -> Option<Vec<RowRef>>) -> Result<(), Refusal> {
         let decide = |catalog: &Catalog| match find(catalog) {
-            Some(places) => Ok(removal(catalog, places, false)),
-            None => Ok(Step::None(catalog.last_seq)),
+            Some(row_refs) => Ok(removal(catalog, row_refs, false)),
+            None => Ok(WritePlan::AlreadyApplied(catalog.last_seq)),
         };
-        let is_alone = matches!(decide(&self.catalog()), Ok(Step::WriteAlone(_)));
-        self.change(if is_alone { CHANGES } else { 1 }, decide).await
+        let is_exclusive = matches!(decide(&self.catalog()), Ok(WritePlan::WriteExclusive(_)));
+        self.change(if is_exclusive { MAX_CONCURRENT_CHANGES } else { 1 }, decide)
+            .await
     }
 
-    async fn change(&self, places: u32, decide: impl Fn(&Catalog) -> Decision) -> Result<(), Refusal> {
+    async fn change(&self, permits: u32, decide: impl Fn(&Catalog) -> Decision) -> Result<(), Refusal> {
         let seq = {
             // The semaphore is never closed.
-            let _places = self.changes.acquire_many(places).await;
+            let _permits = self.change_permits.acquire_many(permits).await;
             self.write(decide).await?
         };
-        self.known_everywhere(seq).await;
+        self.wait_applied_everywhere(seq).await;
         Ok(())
     }
 
     /// Returns the sequence from which the change is in effect.
     async fn write(&self, decide: impl Fn(&Catalog) -> Decision) -> Result<u64, Refusal> {
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
         let mut last_of_subject = 0;
         // The error to report on timeout. Once an outcome is unknown, it stays unknown.
         let mut failed = Error::NotAvailable;
         loop {
-            if tokio::time::timeout_at(until, self.refreshed()).await.is_err() {
+            if tokio::time::timeout_at(deadline, self.refreshed()).await.is_err() {
                 return Err(failed.into());
             }
             let (step, last_seq) = {
@@ -220,13 +223,13 @@ impl Topology {
                 (decide(&catalog)?, catalog.last_seq)
             };
             let (row, headers, expected) = match step {
-                Step::None(seq) => return Ok(seq),
-                Step::Write(row, owners) => (row, owners.to_headers(), Expected::Row(last_of_subject)),
-                Step::WriteAlone(row) => (row, Vec::new(), Expected::Table(last_seq)),
+                WritePlan::AlreadyApplied(seq) => return Ok(seq),
+                WritePlan::Write(row, owners) => (row, owners.to_headers(), Expected::Row(last_of_subject)),
+                WritePlan::WriteExclusive(row) => (row, Vec::new(), Expected::Table(last_seq)),
             };
             let key = row::subject(&row).ok_or(Error::BadRequest)?;
-            let table = TABLE.of(&self.hub.streams, &self.account);
-            let mut pause = PAUSE;
+            let table = TABLE.table(&self.shared.streams, &self.account);
+            let mut delay = RETRY_DELAY;
             match table.compare_and_set(&key, &headers, &row, expected).await {
                 Ok(seq) => return Ok(seq),
                 Err(Error::WrongLastSequence { last }) => {
@@ -234,37 +237,37 @@ impl Topology {
                     if let Expected::Row(_) = expected {
                         last_of_subject = last;
                     }
-                    self.routes(last).await;
-                    pause = Duration::ZERO;
+                    self.wait_applied(last).await;
+                    delay = Duration::ZERO;
                 }
                 Err(Error::OutcomeUnknown) => failed = Error::OutcomeUnknown,
                 Err(Error::NotAvailable | Error::StreamNotFound) => {}
                 Err(_) if failed == Error::OutcomeUnknown => return Err(failed.into()),
                 Err(error) => return Err(error.into()),
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return Err(failed.into());
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
     }
 }
 
 /// The step that removes these rows. An auto-delete is valid only if no binding is added concurrently, so it needs an exclusive
 /// write.
-fn removal(catalog: &Catalog, places: Vec<Place>, is_alone: bool) -> Step {
-    let count = places.len();
-    let all = catalog.with_what_follows(places);
-    let more_follows = all.len() > count;
+fn removal(catalog: &Catalog, row_refs: Vec<RowRef>, is_exclusive: bool) -> WritePlan {
+    let count = row_refs.len();
+    let all = catalog.with_auto_deletes(row_refs);
+    let has_auto_deletes = all.len() > count;
     let row = Row::Removal(all).encode();
-    match is_alone || more_follows {
-        true => Step::WriteAlone(row),
-        false => Step::Write(row, Owners::default()),
+    match is_exclusive || has_auto_deletes {
+        true => WritePlan::WriteExclusive(row),
+        false => WritePlan::Write(row, Owners::default()),
     }
 }
 
 /// A binding as requested by a client.
-struct Wanted<'a> {
+struct BindingSpec<'a> {
     source: &'a str,
     destination: Destination<'a>,
     key: &'a [u8],
@@ -272,7 +275,7 @@ struct Wanted<'a> {
     arguments: Vec<u8>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> BindingSpec<'a> {
     fn new(
         source: &'a str,
         destination: Destination<'a>,
@@ -303,17 +306,17 @@ impl<'a> Wanted<'a> {
     }
 
     /// Returns the source exchange and the binding's encoded row.
-    fn row<'c>(&self, catalog: &'c Catalog) -> Result<(&'c Known, Vec<u8>), Refusal> {
+    fn row<'c>(&self, catalog: &'c Catalog) -> Result<(&'c ExchangeEntry, Vec<u8>), Refusal> {
         let find = |name: &str| {
-            let known = catalog.exchange(name);
-            known.ok_or_else(|| Refusal::NoExchange(name.into()))
+            let entry = catalog.exchange(name);
+            entry.ok_or_else(|| Refusal::NoExchange(name.into()))
         };
         let source = find(self.source)?;
         let binding = BindingRow {
             source: source.number,
             to: match self.destination {
-                Destination::Queue(name) => To::Queue(name),
-                Destination::Exchange(name) => To::Exchange(find(name)?.number),
+                Destination::Queue(name) => BindingTarget::Queue(name),
+                Destination::Exchange(name) => BindingTarget::Exchange(find(name)?.number),
             },
             key: self.key,
             arguments: &self.arguments,

@@ -105,7 +105,7 @@ impl Exchange {
     }
 
     /// Checks that a redeclaration is equivalent in all settings that have an effect.
-    pub(crate) fn check_same(&self, name: &str, wanted: &Self) -> Result<(), Refusal> {
+    pub(crate) fn check_equivalent(&self, name: &str, wanted: &Self) -> Result<(), Refusal> {
         let differences = [
             ("type", self.kind != wanted.kind),
             ("durable", self.durable != wanted.durable),
@@ -117,7 +117,7 @@ impl Exchange {
         ];
         match differences.into_iter().find(|(_, differs)| *differs) {
             None => Ok(()),
-            Some((what, _)) => Err(Refusal::Differs {
+            Some((what, _)) => Err(Refusal::Inequivalent {
                 name: name.into(),
                 what,
             }),

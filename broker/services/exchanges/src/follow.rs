@@ -10,68 +10,73 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::catalog::Catalog;
-use crate::hub::Height;
 use crate::owners::Owners;
 use crate::rows::{PAGE_ROWS, TABLE};
-use crate::sweep::HELD_NS;
+use crate::shared::StreamPosition;
+use crate::sweep::MAX_GAP_NS;
 use crate::topology::Topology;
-use crate::view::Writer;
+use crate::view::ViewWriter;
 
 /// Minimum interval between lease requests to the leader.
-const QUESTIONS: Duration = Duration::from_secs(1);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Leaves time to reach a hung leader's successor before the lease expires.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(2_500);
-const PAUSE: Duration = Duration::from_millis(100);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The leader's response to a lease request, and when the request was sent.
-struct Answer {
-    asked: Instant,
-    height: Height,
+struct LeaseGrant {
+    requested_at: Instant,
+    position: StreamPosition,
 }
 
 /// Follows the stream until the topology is dropped.
 pub(crate) async fn run(topology: Weak<Topology>) {
     loop {
         let Some(strong) = topology.upgrade() else { return };
-        let began = begin(&strong).await;
+        let started = reset(&strong).await;
         drop(strong);
-        let ended = match began {
-            Ok(answer) => follow(&topology, answer).await,
+        let ended = match started {
+            Ok(grant) => follow(&topology, grant).await,
             Err(error) => error,
         };
         tracing::debug!(%ended, "reloading exchanges and bindings");
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Clears the catalog and view for a full reload. Routing waits until that completes.
-async fn begin(topology: &Topology) -> Result<Answer, Error> {
-    topology.hub.stream(&topology.account).await?;
-    let answer = ask(topology).await?;
-    topology.lease.end();
+async fn reset(topology: &Topology) -> Result<LeaseGrant, Error> {
+    topology.shared.stream(&topology.account).await?;
+    let grant = request_lease(topology).await?;
+    topology.lease.revoke();
     let mut writer = topology.writer.lock().await;
     let mut changes = Vec::new();
     *topology.catalog() = Catalog::new(&mut changes);
-    topology.begin_anew();
-    *writer = Writer::new(&topology.view);
+    topology.reset();
+    *writer = ViewWriter::new(&topology.view);
     writer.apply(changes).await;
-    Ok(answer)
+    Ok(grant)
 }
 
-async fn ask(topology: &Topology) -> Result<Answer, Error> {
-    let asked = Instant::now();
-    let height = tokio::time::timeout(ANSWER_TIMEOUT, topology.hub.height(&topology.account))
+async fn request_lease(topology: &Topology) -> Result<LeaseGrant, Error> {
+    let requested_at = Instant::now();
+    let position = tokio::time::timeout(RESPONSE_TIMEOUT, topology.shared.request_lease(&topology.account))
         .await
         .map_err(|_| Error::NotAvailable)??;
-    Ok(Answer { asked, height })
+    Ok(LeaseGrant {
+        requested_at,
+        position,
+    })
 }
 
-async fn ask_after(topology: Weak<Topology>, pause: Duration) -> Result<Answer, Error> {
-    tokio::time::sleep(pause).await;
+async fn request_lease_on_demand(topology: Weak<Topology>, delay: Duration) -> Result<LeaseGrant, Error> {
+    tokio::time::sleep(delay).await;
     loop {
         let topology = topology.upgrade().ok_or(Error::NotAvailable)?;
         let Some(mut wanted) = topology.lease.take_demand() else {
-            return ask(&topology).await.inspect_err(|_| topology.lease.want());
+            return request_lease(&topology)
+                .await
+                .inspect_err(|_| topology.lease.request_renewal());
         };
         drop(topology);
         wanted.changed().await.map_err(|_| Error::NotAvailable)?;
@@ -79,10 +84,10 @@ async fn ask_after(topology: Weak<Topology>, pause: Duration) -> Result<Answer, 
 }
 
 /// Applies rows until a full reload is needed, and returns the reason.
-async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
-    let (stream, mut whole_ns) = (first.height.stream, first.height.now_ns);
+async fn follow(weak: &Weak<Topology>, first: LeaseGrant) -> Error {
+    let (stream, mut complete_at_ns) = (first.position.stream, first.position.now_ns);
     let mut awaited = Some(first);
-    let mut asking = Box::pin(ask_after(Weak::clone(weak), QUESTIONS));
+    let mut renewal = Box::pin(request_lease_on_demand(Weak::clone(weak), RENEWAL_INTERVAL));
     let mut next = 0;
     // Set if rows were removed before this node read them.
     let mut has_gap = false;
@@ -90,12 +95,12 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
         let Some(topology) = weak.upgrade() else {
             return Error::NotAvailable;
         };
-        let rows = match TABLE.watch(&topology.hub.streams, &topology.account, next) {
+        let rows = match TABLE.watch(&topology.shared.streams, &topology.account, next) {
             Ok(rows) => rows,
             Err(Error::StreamNotFound) => return Error::StreamNotFound,
             Err(_) => {
                 drop(topology);
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
         };
@@ -111,45 +116,45 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
                         next = rows.position();
                         reading.spawn(next_page(rows));
                         let Some(topology) = weak.upgrade() else { return Error::NotAvailable };
-                        take(&topology, &page, next.saturating_sub(1)).await;
+                        apply_rows(&topology, &page, next.saturating_sub(1)).await;
                         if has_gap {
-                            topology.lease.want();
+                            topology.lease.request_renewal();
                         }
                     }
                     Ok(Err(Error::StreamNotFound)) => return Error::StreamNotFound,
                     // The stream has moved off this replica, or has no leader.
                     Ok(Err(_)) | Err(_) => break,
                 },
-                answer = &mut asking => {
+                grant = &mut renewal => {
                     if weak.strong_count() == 0 {
                         return Error::NotAvailable;
                     }
-                    let pause = if answer.is_ok() { QUESTIONS } else { PAUSE };
-                    asking = Box::pin(ask_after(Weak::clone(weak), pause));
-                    awaited = answer.ok().or(awaited);
+                    let delay = if grant.is_ok() { RENEWAL_INTERVAL } else { RETRY_DELAY };
+                    renewal = Box::pin(request_lease_on_demand(Weak::clone(weak), delay));
+                    awaited = grant.ok().or(awaited);
                 }
             }
-            let Some(answer) = awaited.take_if(|answer| answer.height.last_seq < next) else {
+            let Some(grant) = awaited.take_if(|grant| grant.position.last_seq < next) else {
                 continue;
             };
             // Tombstones are eventually swept, so after a long gap one may have been missed.
-            let is_whole =
-                !std::mem::take(&mut has_gap) || answer.height.now_ns.saturating_sub(whole_ns) < HELD_NS;
-            if answer.height.stream != stream || !is_whole {
+            let is_complete = !std::mem::take(&mut has_gap)
+                || grant.position.now_ns.saturating_sub(complete_at_ns) < MAX_GAP_NS;
+            if grant.position.stream != stream || !is_complete {
                 return Error::StreamNotFound;
             }
             let Some(topology) = weak.upgrade() else {
                 return Error::NotAvailable;
             };
-            whole_ns = answer.height.now_ns;
+            complete_at_ns = grant.position.now_ns;
             let (promised_seq, promised_at) = *topology.promised.borrow();
             // `is_current` comes last, as it requests another renewal.
-            match promised_seq < next || promised_at < answer.asked || topology.is_current() {
-                true => topology.extend(answer.asked),
-                false => awaited = Some(answer),
+            match promised_seq < next || promised_at < grant.requested_at || topology.is_current() {
+                true => topology.extend_lease(grant.requested_at),
+                false => awaited = Some(grant),
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -159,20 +164,20 @@ async fn next_page(mut watch: Watch) -> Result<(Watch, Vec<StoredMessage>), Erro
 }
 
 /// Applies rows to the catalog and the view.
-async fn take(topology: &Arc<Topology>, rows: &[StoredMessage], last_seq: u64) {
+async fn apply_rows(topology: &Arc<Topology>, rows: &[StoredMessage], last_seq: u64) {
     let mut writer = topology.writer.lock().await;
     let mut changes = Vec::new();
     {
         let mut catalog = topology.catalog();
-        let mut waste = topology.waste();
+        let mut garbage = topology.garbage();
         for row in rows {
-            let dead = catalog.apply(row.seq, &row.payload, &mut changes);
-            waste.add(row.seq, row.timestamp_ns, dead);
+            let obsolete = catalog.apply(row.seq, &row.payload, &mut changes);
+            garbage.add(row.seq, row.timestamp_ns, obsolete);
             let link = catalog.set_owners(row.seq, &row.payload, Owners::from_headers(&row.headers));
             changes.extend(link.and_then(|link| topology.authorize(&mut catalog, link)));
         }
         catalog.last_seq = last_seq;
     }
     topology.apply(&mut writer, changes).await;
-    topology.routed.send_replace(last_seq);
+    topology.applied_seq.send_replace(last_seq);
 }

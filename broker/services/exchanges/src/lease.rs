@@ -8,37 +8,37 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use foldhash::HashMap;
-use mainstem_streams::Lead;
+use mainstem_streams::Leadership;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Lease duration, counted from when it was requested.
-pub(crate) const LEASE: Duration = Duration::from_secs(5);
+pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(5);
 /// The time after which a granted lease has certainly expired. It adds a margin because a deposed leader may keep granting
 /// leases for a second.
-pub(crate) const ENDED: Duration = Duration::from_millis(6_500);
+pub(crate) const MAX_LEASE_AGE: Duration = Duration::from_millis(6_500);
 
 const NEVER: u64 = 0;
-const FOR_EVER: u64 = u64::MAX;
+const FOREVER: u64 = u64::MAX;
 
 /// This node's lease.
 pub(crate) struct Lease {
-    began: Instant,
+    epoch: Instant,
     /// Expiry in milliseconds since `epoch`.
     until_ms: AtomicU64,
     /// Set if the lease was used since the last renewal.
-    is_wanted: AtomicBool,
-    wanted: watch::Sender<()>,
+    needs_renewal: AtomicBool,
+    renewal_requested: watch::Sender<()>,
 }
 
 impl Default for Lease {
     fn default() -> Self {
         Self {
-            began: Instant::now(),
+            epoch: Instant::now(),
             until_ms: AtomicU64::new(NEVER),
-            is_wanted: AtomicBool::new(false),
-            wanted: watch::Sender::new(()),
+            needs_renewal: AtomicBool::new(false),
+            renewal_requested: watch::Sender::new(()),
         }
     }
 }
@@ -46,17 +46,17 @@ impl Default for Lease {
 impl Lease {
     /// Also requests a renewal.
     pub(crate) fn is_valid(&self) -> bool {
-        self.lasts(Duration::ZERO)
+        self.is_valid_for(Duration::ZERO)
     }
 
     /// Whether the lease remains valid for at least `margin`. Also requests a renewal.
-    pub(crate) fn lasts(&self, margin: Duration) -> bool {
+    pub(crate) fn is_valid_for(&self, margin: Duration) -> bool {
         let until_ms = self.until_ms.load(Ordering::Acquire);
-        if until_ms == FOR_EVER {
+        if until_ms == FOREVER {
             return true;
         }
-        self.want();
-        (self.began.elapsed() + margin).as_millis() < u128::from(until_ms)
+        self.request_renewal();
+        (self.epoch.elapsed() + margin).as_millis() < u128::from(until_ms)
     }
 
     /// Whether the lease was granted since the last full reload.
@@ -64,69 +64,73 @@ impl Lease {
         self.until_ms.load(Ordering::Acquire) != NEVER
     }
 
-    pub(crate) fn want(&self) {
-        if !self.is_wanted.load(Ordering::Relaxed) && !self.is_wanted.swap(true, Ordering::AcqRel) {
-            self.wanted.send_replace(());
+    pub(crate) fn request_renewal(&self) {
+        if !self.needs_renewal.load(Ordering::Relaxed) && !self.needs_renewal.swap(true, Ordering::AcqRel) {
+            self.renewal_requested.send_replace(());
         }
     }
 
     /// Takes the demand for a renewal. If there is none, returns a receiver that signals the next.
     pub(crate) fn take_demand(&self) -> Option<watch::Receiver<()>> {
-        let wanted = self.wanted.subscribe();
-        (!self.is_wanted.swap(false, Ordering::AcqRel)).then_some(wanted)
+        let receiver = self.renewal_requested.subscribe();
+        (!self.needs_renewal.swap(false, Ordering::AcqRel)).then_some(receiver)
     }
 
     /// Extends the lease from the time of its request. The caller has applied all rows that the leader had then.
-    pub(crate) fn extend(&self, asked: Instant) {
-        let until = asked + LEASE - self.began;
+    pub(crate) fn extend(&self, requested_at: Instant) {
+        let until = requested_at + LEASE_DURATION - self.epoch;
         self.until_ms.store(until.as_millis() as u64, Ordering::Release);
     }
 
     /// Makes the lease permanent, for a standalone node.
-    pub(crate) fn extend_for_ever(&self) {
-        self.until_ms.store(FOR_EVER, Ordering::Release);
+    pub(crate) fn extend_forever(&self) {
+        self.until_ms.store(FOREVER, Ordering::Release);
     }
 
-    pub(crate) fn end(&self) {
+    pub(crate) fn revoke(&self) {
         self.until_ms.store(NEVER, Ordering::Release);
     }
 }
 
 /// The leases that this node granted as a stream's leader, by account.
 #[derive(Default)]
-pub(crate) struct Granted(Mutex<HashMap<Box<str>, OfStream>>);
+pub(crate) struct GrantedLeases(Mutex<HashMap<Box<str>, StreamLeases>>);
 
-struct OfStream {
-    lead: Lead,
+struct StreamLeases {
+    lead: Leadership,
     /// The first request in this leadership term. Leases from earlier leaders are unknown, so they are assumed to date from
     /// then.
     since: Instant,
     nodes: HashMap<u64, Instant>,
 }
 
-impl Granted {
-    fn all(&self) -> MutexGuard<'_, HashMap<Box<str>, OfStream>> {
+impl GrantedLeases {
+    fn all(&self) -> MutexGuard<'_, HashMap<Box<str>, StreamLeases>> {
         self.0.lock()
     }
 
-    pub(crate) fn note(&self, account: &str, lead: Lead, node: u64) {
+    pub(crate) fn record(&self, account: &str, lead: Leadership, node: u64) {
         let mut all = self.all();
-        of_stream(&mut all, account, lead)
+        stream_leases(&mut all, account, lead)
             .nodes
             .insert(node, Instant::now());
     }
 
     /// The remaining time of a node's lease.
-    pub(crate) fn left(&self, account: &str, lead: Lead, node: u64) -> Duration {
+    pub(crate) fn remaining(&self, account: &str, lead: Leadership, node: u64) -> Duration {
         let mut all = self.all();
-        let of_stream = of_stream(&mut all, account, lead);
-        let last = of_stream.nodes.get(&node).unwrap_or(&of_stream.since);
-        ENDED.saturating_sub(last.elapsed())
+        let leases = stream_leases(&mut all, account, lead);
+        let last = leases.nodes.get(&node).unwrap_or(&leases.since);
+        MAX_LEASE_AGE.saturating_sub(last.elapsed())
     }
 }
 
-fn of_stream<'a>(all: &'a mut HashMap<Box<str>, OfStream>, account: &str, lead: Lead) -> &'a mut OfStream {
-    let new = || OfStream {
+fn stream_leases<'a>(
+    all: &'a mut HashMap<Box<str>, StreamLeases>,
+    account: &str,
+    lead: Leadership,
+) -> &'a mut StreamLeases {
+    let new = || StreamLeases {
         lead,
         since: Instant::now(),
         nodes: HashMap::default(),

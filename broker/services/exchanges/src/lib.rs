@@ -29,15 +29,15 @@ mod catalog;
 mod change;
 mod exchange;
 mod follow;
-mod hub;
 mod lease;
 pub mod matching;
-mod others;
 mod owners;
-mod question;
+mod peers;
 mod refusal;
+mod request;
 mod row;
 mod rows;
+mod shared;
 mod sweep;
 mod topic;
 mod topology;
@@ -58,39 +58,39 @@ use mainstem_streams::table::{Mode, Query};
 use tokio::runtime::Handle;
 
 pub use crate::exchange::{Binding, Destination, Exchange};
-pub use crate::hub::{Limits, STREAM};
 pub use crate::owners::{Authorizer, Link, Owners};
 pub use crate::refusal::Refusal;
-pub use crate::row::Place;
+pub use crate::row::RowRef;
+pub use crate::shared::{Limits, STREAM};
 pub use crate::topic::{TopicChange, TopicObserver};
 pub use crate::topology::Topology;
 
-use crate::hub::Hub;
-use crate::question::Question;
+use crate::request::TopologyRequest;
+use crate::shared::SharedState;
 
 /// Timeout for the first load of an account's topology.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node's topologies, one per account. Recreated on each start of the stream service.
 pub struct Topologies {
-    hub: Arc<Hub>,
+    shared: Arc<SharedState>,
     runtime: Handle,
-    known: Mutex<HashMap<Box<str>, Arc<Topology>>>,
+    by_account: Mutex<HashMap<Box<str>, Arc<Topology>>>,
 }
 
 impl Topologies {
     /// Background tasks run on `runtime` until this is dropped.
     pub fn new(streams: Arc<Streams>, runtime: Handle) -> Arc<Self> {
         Arc::new(Self {
-            hub: Arc::new(Hub::new(streams)),
+            shared: Arc::new(SharedState::new(streams)),
             runtime,
-            known: Mutex::default(),
+            by_account: Mutex::default(),
         })
     }
 
     /// Call it once, before any topology is loaded.
     pub fn set_authorizer(&self, authorizer: Arc<dyn Authorizer>) {
-        self.hub.authorizer.get_or_init(|| authorizer);
+        self.shared.authorizer.get_or_init(|| authorizer);
     }
 
     /// Re-checks all links that have owners. On return, this node routes by the results.
@@ -109,87 +109,87 @@ impl Topologies {
     }
 
     fn loaded(&self) -> Vec<Arc<Topology>> {
-        let known = self.known.lock();
-        known.values().cloned().collect()
+        let topologies = self.by_account.lock();
+        topologies.values().cloned().collect()
     }
 
     /// Sets the per-account limits. Existing exchanges and bindings are not affected.
     pub fn set_limits(&self, limits: Limits) {
-        self.hub.set_limits(limits);
+        self.shared.set_limits(limits);
     }
 
     /// Returns an account's topology, loading it on first use. It then stays up to date, so callers can keep it.
     ///
     /// # Errors
     /// [`Error::NotAvailable`]: the account's stream has no leader.
-    pub async fn of(&self, account: &str) -> Result<Arc<Topology>, Error> {
-        if !self.hub.streams.is_enabled(account) {
+    pub async fn load(&self, account: &str) -> Result<Arc<Topology>, Error> {
+        if !self.shared.streams.is_enabled(account) {
             // Fails at once if there is nothing to follow.
-            self.hub.stream(account).await?;
+            self.shared.stream(account).await?;
         }
         let topology = self.follow(account);
-        let refreshed = tokio::time::timeout(PATIENCE, topology.refreshed()).await;
+        let refreshed = tokio::time::timeout(LOAD_TIMEOUT, topology.refreshed()).await;
         refreshed.map_err(|_| Error::NotAvailable)?;
         Ok(topology)
     }
 
     /// Call it before any account is followed.
     pub fn observe_topic(&self, observer: TopicObserver) {
-        self.hub.observer.get_or_init(|| observer);
+        self.shared.observer.get_or_init(|| observer);
     }
 
     /// Like [`load`](Self::load), but does not wait for loading to finish.
     pub fn follow(&self, account: &str) -> Arc<Topology> {
-        let mut known = self.known.lock();
-        if let Some(topology) = known.get(account) {
+        let mut topologies = self.by_account.lock();
+        if let Some(topology) = topologies.get(account) {
             return Arc::clone(topology);
         }
-        let topology = Arc::new(Topology::new(&self.hub, account));
-        known.insert(account.into(), Arc::clone(&topology));
+        let topology = Arc::new(Topology::new(&self.shared, account));
+        topologies.insert(account.into(), Arc::clone(&topology));
         self.runtime.spawn(follow::run(Arc::downgrade(&topology)));
         self.runtime.spawn(sweep::run(Arc::downgrade(&topology)));
         topology
     }
 
-    fn known(&self, account: &str) -> Option<Arc<Topology>> {
-        let known = self.known.lock();
-        known.get(account).cloned()
+    fn get(&self, account: &str) -> Option<Arc<Topology>> {
+        let topologies = self.by_account.lock();
+        topologies.get(account).cloned()
     }
 
     /// Handles a topology request from another node. `None` makes the sender retry elsewhere.
-    pub async fn answer(self: Arc<Self>, question: Bytes) -> Option<Bytes> {
-        let Ok((account, question)) = Question::decode(&question) else {
+    pub async fn handle_peer_request(self: Arc<Self>, request: Bytes) -> Option<Bytes> {
+        let Ok((account, request)) = TopologyRequest::decode(&request) else {
             tracing::warn!("cannot decode a topology request from another node");
             return None;
         };
-        match question {
-            Question::Routes { seq } => {
-                if let Some(topology) = self.known(account) {
-                    topology.routes(seq).await;
+        match request {
+            TopologyRequest::WaitApplied { seq } => {
+                if let Some(topology) = self.get(account) {
+                    topology.wait_applied(seq).await;
                 }
                 Some(Bytes::new())
             }
-            Question::Confirm { node } => {
+            TopologyRequest::RenewLease { node } => {
                 // The stream's leader must follow it, because it runs the sweeper.
                 self.follow(account);
-                let height = self.hub.height_for(account, node).await;
-                height.ok().map(hub::Height::encode)
+                let position = self.shared.grant_lease(account, node).await;
+                position.ok().map(shared::StreamPosition::encode)
             }
-            Question::Left { node } => {
-                let left = self.hub.left_here(account, node).ok()?;
-                let mut answer = Vec::new();
-                answer.put_varint(left.as_millis() as u64);
-                Some(answer.into())
+            TopologyRequest::LeaseRemaining { node } => {
+                let remaining = self.shared.lease_remaining_on_leader(account, node).ok()?;
+                let mut response = Vec::new();
+                response.put_varint(remaining.as_millis() as u64);
+                Some(response.into())
             }
-            Question::Read { from } => {
+            TopologyRequest::Read { from } => {
                 let query = Query {
                     mode: Mode::Wait,
                     from,
-                    most: rows::PAGE_ROWS,
+                    limit: rows::PAGE_ROWS,
                     ..Query::default()
                 };
                 let page = rows::TABLE
-                    .of(&self.hub.streams, account)
+                    .table(&self.shared.streams, account)
                     .read_local(&query)
                     .await;
                 page.ok().as_ref().map(rows::encode)

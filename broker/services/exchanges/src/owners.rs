@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_owner_never_gets_one() {
+    fn unowned_link_stays_unowned() {
         assert_eq!(Owners::default().joined_by(Some("a")), None);
         assert_eq!(Owners::of(Some("a")).joined_by(None), Some(Owners::default()));
     }

@@ -9,7 +9,7 @@ pub enum Refusal {
     NoExchange(Box<str>),
     /// The exchange exists with different settings.
     #[error("exchange {name:?} already exists with a different value for {what}")]
-    Differs { name: Box<str>, what: &'static str },
+    Inequivalent { name: Box<str>, what: &'static str },
     /// Deletion with `if_unused` found bindings.
     #[error("exchange {0:?} is in use")]
     InUse(Box<str>),
@@ -23,7 +23,7 @@ pub enum Refusal {
     Arguments,
     /// Bindings identify a queue by a 64-bit hash of its name, so about one pair in 10^19 collides.
     #[error("cannot bind queue {0:?}: its name hash collides with another queue's; use a different name")]
-    Clash(Box<str>),
+    HashCollision(Box<str>),
     #[error(transparent)]
     Kind(#[from] KindError),
     #[error(transparent)]

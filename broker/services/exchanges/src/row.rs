@@ -25,23 +25,23 @@ const AUTO_DELETE: u8 = 1 << 1;
 const INTERNAL: u8 = 1 << 2;
 
 /// A binding's identity: the first 128 bits of its row's SHA-256.
-pub(crate) type Id = u128;
+pub(crate) type BindingId = u128;
 
 /// Identifies the row of an exchange or a binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
+pub struct RowRef {
     /// The number of a binding's source exchange; 0 if the row is itself an exchange.
     pub(crate) source: u64,
     pub(crate) seq: u64,
 }
 
-impl From<Place> for (u64, u64) {
-    fn from(place: Place) -> Self {
-        (place.source, place.seq)
+impl From<RowRef> for (u64, u64) {
+    fn from(row_ref: RowRef) -> Self {
+        (row_ref.source, row_ref.seq)
     }
 }
 
-impl From<(u64, u64)> for Place {
+impl From<(u64, u64)> for RowRef {
     fn from((source, seq): (u64, u64)) -> Self {
         Self { source, seq }
     }
@@ -51,7 +51,7 @@ impl From<(u64, u64)> for Place {
 pub(crate) enum Row<'a> {
     Exchange(&'a str, Exchange),
     Binding(BindingRow<'a>),
-    Removal(Vec<Place>),
+    Removal(Vec<RowRef>),
     /// Its header replaces the owners of this exchange. The exchange's own row cannot be rewritten, because its number derives
     /// from that row's sequence.
     AlternateOwners(u64),
@@ -61,7 +61,7 @@ pub(crate) enum Row<'a> {
 pub(crate) struct BindingRow<'a> {
     /// The number of the source exchange.
     pub(crate) source: u64,
-    pub(crate) to: To<'a>,
+    pub(crate) to: BindingTarget<'a>,
     pub(crate) key: &'a [u8],
     /// AMQP table fields, sorted by name.
     pub(crate) arguments: &'a [u8],
@@ -69,13 +69,13 @@ pub(crate) struct BindingRow<'a> {
 
 /// The destination of a binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum To<'a> {
+pub(crate) enum BindingTarget<'a> {
     Queue(&'a str),
     /// Identified by its number.
     Exchange(u64),
 }
 
-impl Place {
+impl RowRef {
     pub(crate) fn of_exchange(seq: u64) -> Self {
         Self { source: 0, seq }
     }
@@ -86,7 +86,7 @@ impl Place {
     }
 }
 
-impl To<'_> {
+impl BindingTarget<'_> {
     pub(crate) fn target(self) -> Target {
         match self {
             Self::Queue(name) => Target::Queue(queue_number(name)),
@@ -100,10 +100,10 @@ pub(crate) fn queue_number(name: &str) -> u64 {
     (id(name.as_bytes()) >> 64) as u64
 }
 
-fn id(bytes: &[u8]) -> Id {
+fn id(bytes: &[u8]) -> BindingId {
     let digest = digest(&SHA256, bytes);
     let first = digest.as_ref().first_chunk().copied();
-    Id::from_be_bytes(first.unwrap_or_default())
+    BindingId::from_be_bytes(first.unwrap_or_default())
 }
 
 impl<'a> Row<'a> {
@@ -132,11 +132,11 @@ impl<'a> Row<'a> {
                 out.put_u8(BINDING);
                 out.put_varint(binding.source);
                 match binding.to {
-                    To::Queue(name) => {
+                    BindingTarget::Queue(name) => {
                         out.put_u8(0);
                         out.put_bytes(name.as_bytes());
                     }
-                    To::Exchange(number) => {
+                    BindingTarget::Exchange(number) => {
                         out.put_u8(1);
                         out.put_varint(number);
                     }
@@ -148,12 +148,12 @@ impl<'a> Row<'a> {
                 out.put_u8(ALTERNATE_OWNERS);
                 out.put_varint(*number);
             }
-            Self::Removal(places) => {
+            Self::Removal(row_refs) => {
                 out.put_u8(REMOVAL);
-                out.put_varint(places.len() as u64);
-                for place in places {
-                    out.put_varint(place.source);
-                    out.put_varint(place.seq);
+                out.put_varint(row_refs.len() as u64);
+                for row_ref in row_refs {
+                    out.put_varint(row_ref.source);
+                    out.put_varint(row_ref.seq);
                 }
             }
         }
@@ -187,8 +187,8 @@ impl<'a> Row<'a> {
             BINDING => Self::Binding(BindingRow {
                 source: reader.varint()?,
                 to: match reader.u8()? {
-                    0 => To::Queue(text(reader)?),
-                    1 => To::Exchange(reader.varint()?),
+                    0 => BindingTarget::Queue(text(reader)?),
+                    1 => BindingTarget::Exchange(reader.varint()?),
                     _ => return Err(Truncated),
                 },
                 key: reader.bytes()?,
@@ -196,12 +196,12 @@ impl<'a> Row<'a> {
             }),
             ALTERNATE_OWNERS => Self::AlternateOwners(reader.varint()?),
             REMOVAL => {
-                let mut places = Vec::new();
+                let mut row_refs = Vec::new();
                 for _ in 0..reader.varint()? {
                     let (source, seq) = (reader.varint()?, reader.varint()?);
-                    places.push(Place { source, seq });
+                    row_refs.push(RowRef { source, seq });
                 }
-                Self::Removal(places)
+                Self::Removal(row_refs)
             }
             _ => return Err(Truncated),
         })
@@ -212,18 +212,22 @@ impl<'a> Row<'a> {
 pub(crate) fn subject(row: &[u8]) -> Option<String> {
     Some(match Row::decode(row)? {
         Row::Exchange(name, _) => format!("{PREFIX}exchange.{}", token(name)),
-        Row::Binding(binding) => format!("{}{:032x}", bindings_of(binding.source), binding_id(row)),
-        Row::AlternateOwners(number) => format!("{}alternate", bindings_of(number)),
-        Row::Removal(places) => format!("{PREFIX}removed.{}", places.first()?.seq),
+        Row::Binding(binding) => format!(
+            "{}{:032x}",
+            binding_subject_prefix(binding.source),
+            binding_id(row)
+        ),
+        Row::AlternateOwners(number) => format!("{}alternate", binding_subject_prefix(number)),
+        Row::Removal(row_refs) => format!("{PREFIX}removed.{}", row_refs.first()?.seq),
     })
 }
 
-pub(crate) fn binding_id(row: &[u8]) -> Id {
+pub(crate) fn binding_id(row: &[u8]) -> BindingId {
     id(row)
 }
 
 /// The subject prefix of an exchange's bindings.
-pub(crate) fn bindings_of(exchange: u64) -> String {
+pub(crate) fn binding_subject_prefix(exchange: u64) -> String {
     format!("{PREFIX}binding.{exchange}.")
 }
 
@@ -257,7 +261,7 @@ mod tests {
 
     use super::*;
 
-    fn comes_back(row: &Row<'_>) -> Result<(), TestCaseError> {
+    fn assert_round_trip(row: &Row<'_>) -> Result<(), TestCaseError> {
         let bytes = row.encode();
         let decoded = Row::decode(&bytes);
         prop_assert_eq!(decoded.as_ref(), Some(row));
@@ -271,7 +275,7 @@ mod tests {
         fn rows_come_back(
             (name, kind, flags, arguments) in (".{0,8}", ".{0,8}", any::<[bool; 3]>(), any::<Vec<u8>>()),
             (source, number, key) in (any::<u64>(), prop::option::of(any::<u64>()), any::<Vec<u8>>()),
-            places in prop::collection::vec(any::<(u64, u64)>(), 1..9),
+            row_refs in prop::collection::vec(any::<(u64, u64)>(), 1..9),
         ) {
             let exchange = Exchange {
                 kind: kind.into(),
@@ -280,12 +284,12 @@ mod tests {
                 internal: flags[2],
                 arguments: arguments.clone().into(),
             };
-            comes_back(&Row::Exchange(&name, exchange))?;
-            let to = number.map_or(To::Queue(&name), To::Exchange);
-            comes_back(&Row::Binding(BindingRow { source, to, key: &key, arguments: &arguments }))?;
-            let places = places.into_iter().map(|(source, seq)| Place { source, seq });
-            comes_back(&Row::Removal(places.collect()))?;
-            comes_back(&Row::AlternateOwners(source))?;
+            assert_round_trip(&Row::Exchange(&name, exchange))?;
+            let to = number.map_or(BindingTarget::Queue(&name), BindingTarget::Exchange);
+            assert_round_trip(&Row::Binding(BindingRow { source, to, key: &key, arguments: &arguments }))?;
+            let row_refs = row_refs.into_iter().map(|(source, seq)| RowRef { source, seq });
+            assert_round_trip(&Row::Removal(row_refs.collect()))?;
+            assert_round_trip(&Row::AlternateOwners(source))?;
         }
 
         #[test]
@@ -302,10 +306,10 @@ mod tests {
 
     /// The stored encoding must never change.
     #[test]
-    fn formats_stay() {
+    fn encoding_is_stable() {
         let row = Row::Binding(BindingRow {
             source: 300,
-            to: To::Queue("q"),
+            to: BindingTarget::Queue("q"),
             key: b"a.b",
             arguments: b"",
         });
@@ -316,7 +320,7 @@ mod tests {
             "$EXCHANGES.binding.300.98a1ba5d0e4c9eef00d03276cf74fd4c"
         );
         assert_eq!(queue_number("q"), 0x8e35_c2cd_3bf6_641b);
-        let row = Row::Removal(vec![Place::of_exchange(7), Place { source: 300, seq: 9 }]);
+        let row = Row::Removal(vec![RowRef::of_exchange(7), RowRef { source: 300, seq: 9 }]);
         let bytes = row.encode();
         assert_eq!(bytes, b"\x01\x02\x02\x00\x07\xac\x02\x09");
         assert_eq!(subject(&bytes).unwrap(), "$EXCHANGES.removed.7");

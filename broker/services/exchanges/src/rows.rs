@@ -5,8 +5,8 @@ use mainstem_record::{Origin, Reader, Truncated, Writer};
 use mainstem_streams::StoredMessage;
 use mainstem_streams::table::{Page, Remote, Schema};
 
-use crate::hub::STREAM;
-use crate::question::Question;
+use crate::request::TopologyRequest;
+use crate::shared::STREAM;
 
 pub(crate) const PAGE_ROWS: usize = 1_024;
 
@@ -15,7 +15,7 @@ pub(crate) const TABLE: Schema = Schema {
     stream: STREAM,
     origin: Origin::AMQP,
     remote: Some(Remote {
-        request: |account, _, query| Question::Read { from: query.from }.encode(account),
+        request: |account, _, query| TopologyRequest::Read { from: query.from }.encode(account),
         response: decode,
     }),
 };

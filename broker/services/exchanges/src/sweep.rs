@@ -8,45 +8,45 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use mainstem_streams::error::Error;
 
-use crate::hub::STREAM;
-use crate::row::{Place, bindings_of};
+use crate::row::{RowRef, binding_subject_prefix};
 use crate::rows::TABLE;
+use crate::shared::STREAM;
 use crate::topology::Topology;
 
 /// A node that skipped rows and was last up to date longer ago than this may have missed a tombstone, and must reload.
-pub(crate) const HELD_NS: u64 = 600_000_000_000;
+pub(crate) const MAX_GAP_NS: u64 = 600_000_000_000;
 /// How long a tombstone is kept after its rows are deleted. The excess over [`MAX_GAP_NS`] allows for clock skew between
 /// leaders.
-const KEPT_NS: u64 = 900_000_000_000;
+const TOMBSTONE_RETENTION_NS: u64 = 900_000_000_000;
 /// Followers drop their record of obsolete rows after this long. Any that remain in the stream are found on the next full load.
-const FORGOTTEN_NS: u64 = 1_800_000_000_000;
+const FOLLOWER_RETENTION_NS: u64 = 1_800_000_000_000;
 
-const PAUSE: Duration = Duration::from_secs(10);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// Rows deleted concurrently.
-const TOGETHER: usize = 64;
+const DELETE_CONCURRENCY: usize = 64;
 
 /// Obsolete rows that await deletion from the stream.
 #[derive(Debug, Default)]
-pub(crate) struct Waste(VecDeque<Removed>);
+pub(crate) struct Garbage(VecDeque<Tombstone>);
 
 #[derive(Clone, Debug)]
-struct Removed {
+struct Tombstone {
     /// The row that made them obsolete, usually a tombstone.
     seq: u64,
-    said_ns: u64,
-    dead: Vec<Place>,
+    written_ns: u64,
+    obsolete: Vec<RowRef>,
     /// The time at which the obsolete rows were deleted.
-    gone_ns: Option<u64>,
+    deleted_ns: Option<u64>,
 }
 
-impl Waste {
-    pub(crate) fn add(&mut self, seq: u64, said_ns: u64, dead: Vec<Place>) {
-        if !dead.is_empty() {
-            self.0.push_back(Removed {
+impl Garbage {
+    pub(crate) fn add(&mut self, seq: u64, written_ns: u64, obsolete: Vec<RowRef>) {
+        if !obsolete.is_empty() {
+            self.0.push_back(Tombstone {
                 seq,
-                said_ns,
-                dead,
-                gone_ns: None,
+                written_ns,
+                obsolete,
+                deleted_ns: None,
             });
         }
     }
@@ -55,14 +55,14 @@ impl Waste {
 /// Sweeps periodically until the topology is dropped.
 pub(crate) async fn run(topology: Weak<Topology>) {
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(SWEEP_INTERVAL).await;
         let Some(topology) = topology.upgrade() else {
             return;
         };
-        let mut routed = topology.routed.subscribe();
-        if topology.waste().0.is_empty() {
+        let mut applied_seq = topology.applied_seq.subscribe();
+        if topology.garbage().0.is_empty() {
             drop(topology);
-            if routed.changed().await.is_err() {
+            if applied_seq.changed().await.is_err() {
                 return;
             }
         } else if let Err(error) = topology.sweep().await {
@@ -77,42 +77,57 @@ impl Topology {
     /// # Errors
     /// A deletion failed; the next sweep retries the rest.
     pub async fn sweep(&self) -> Result<(), Error> {
-        let streams = &self.hub.streams;
+        let streams = &self.shared.streams;
         let now_ns = streams.wall_ns();
-        if streams.lead_of(&streams.find(&self.account, STREAM)?).is_none() {
-            let is_known = |removed: &Removed| now_ns.saturating_sub(removed.said_ns) < FORGOTTEN_NS;
-            self.waste().0.retain(is_known);
+        if streams
+            .leadership_of(&streams.find(&self.account, STREAM)?)
+            .is_none()
+        {
+            let is_recent =
+                |tombstone: &Tombstone| now_ns.saturating_sub(tombstone.written_ns) < FOLLOWER_RETENTION_NS;
+            self.garbage().0.retain(is_recent);
             return Ok(());
         }
-        let is_kept = |removed: &Removed| {
-            let gone_ns = removed.gone_ns.unwrap_or(now_ns);
-            now_ns.saturating_sub(gone_ns) < KEPT_NS
+        let is_kept = |tombstone: &Tombstone| {
+            let deleted_ns = tombstone.deleted_ns.unwrap_or(now_ns);
+            now_ns.saturating_sub(deleted_ns) < TOMBSTONE_RETENTION_NS
         };
-        let (fresh, old): (Vec<Removed>, Vec<u64>) = {
-            let waste = self.waste();
-            let fresh = waste.0.iter().filter(|removed| removed.gone_ns.is_none());
-            let old = waste.0.iter().filter(|removed| !is_kept(removed));
-            (fresh.cloned().collect(), old.map(|removed| removed.seq).collect())
+        let (fresh, old): (Vec<Tombstone>, Vec<u64>) = {
+            let garbage = self.garbage();
+            let fresh = garbage
+                .0
+                .iter()
+                .filter(|tombstone| tombstone.deleted_ns.is_none());
+            let old = garbage.0.iter().filter(|tombstone| !is_kept(tombstone));
+            (
+                fresh.cloned().collect(),
+                old.map(|tombstone| tombstone.seq).collect(),
+            )
         };
-        let dead: Vec<Place> = fresh.iter().flat_map(|removed| removed.dead.clone()).collect();
-        let table = TABLE.of(streams, &self.account);
-        for place in &dead {
-            if let Some(exchange) = place.exchange() {
-                table.purge(&format!("{}*", bindings_of(exchange))).await?;
+        let obsolete: Vec<RowRef> = fresh
+            .iter()
+            .flat_map(|tombstone| tombstone.obsolete.clone())
+            .collect();
+        let table = TABLE.table(streams, &self.account);
+        for row_ref in &obsolete {
+            if let Some(exchange) = row_ref.exchange() {
+                table
+                    .purge(&format!("{}*", binding_subject_prefix(exchange)))
+                    .await?;
             }
         }
-        let dead = dead.iter().map(|place| place.seq);
-        let seqs: Vec<u64> = dead.chain(old).collect();
-        for seqs in seqs.chunks(TOGETHER) {
+        let obsolete = obsolete.iter().map(|row_ref| row_ref.seq);
+        let seqs: Vec<u64> = obsolete.chain(old).collect();
+        for seqs in seqs.chunks(DELETE_CONCURRENCY) {
             try_join_all(seqs.iter().map(|seq| table.remove(*seq))).await?;
         }
-        let (last, gone_ns) = (fresh.last().map_or(0, |last| last.seq), streams.wall_ns());
-        let mut waste = self.waste();
-        waste.0.retain(is_kept);
-        for removed in &mut waste.0 {
-            if removed.gone_ns.is_none() && removed.seq <= last {
-                removed.dead = Vec::new();
-                removed.gone_ns = Some(gone_ns);
+        let (last, deleted_ns) = (fresh.last().map_or(0, |last| last.seq), streams.wall_ns());
+        let mut garbage = self.garbage();
+        garbage.0.retain(is_kept);
+        for tombstone in &mut garbage.0 {
+            if tombstone.deleted_ns.is_none() && tombstone.seq <= last {
+                tombstone.obsolete = Vec::new();
+                tombstone.deleted_ns = Some(deleted_ns);
             }
         }
         Ok(())

@@ -3,9 +3,9 @@
 use mainstem_streams::ROUTE_LEASE;
 use tokio::time::{Instant, sleep_until};
 
-use crate::row::{self, To};
+use crate::row::{self, BindingTarget};
 use crate::topology::Topology;
-use crate::view::{Change, Writer};
+use crate::view::{Change, ViewWriter};
 
 pub(crate) const NAME: &str = "amq.topic";
 /// The number of `amq.topic` among the [predeclared](crate::exchange::PREDECLARED) exchanges.
@@ -34,7 +34,7 @@ impl TopicChange {
                 let binding = row::binding(row)?;
                 Some(Self::Bound {
                     key: binding.key.into(),
-                    to_exchange: matches!(binding.to, To::Exchange(_)),
+                    to_exchange: matches!(binding.to, BindingTarget::Exchange(_)),
                 })
             }
             Change::Unbind { exchange, row } if &**exchange == NAME => Some(Self::Unbound {
@@ -47,22 +47,22 @@ impl TopicChange {
 
 impl Topology {
     /// Applies changes to the view and notifies the observer.
-    pub(crate) async fn apply(&self, writer: &mut Writer, changes: Vec<Change>) {
+    pub(crate) async fn apply(&self, writer: &mut ViewWriter, changes: Vec<Change>) {
         if changes.iter().any(|change| matches!(change, Change::Bind { .. })) {
             // Publishers skip queues that this node does not know, so refresh its metadata first, or else wait for its routing
             // lease to expire.
             let expiry = Instant::now() + ROUTE_LEASE;
-            if self.hub.streams.refresh_account(&self.account).await.is_err() {
+            if self.shared.streams.refresh_account(&self.account).await.is_err() {
                 sleep_until(expiry).await;
             }
         }
-        let of_topic: Vec<_> = changes.iter().filter_map(TopicChange::of).collect();
+        let topic_changes: Vec<_> = changes.iter().filter_map(TopicChange::of).collect();
         writer.apply(changes).await;
-        self.report(&of_topic);
+        self.report(&topic_changes);
     }
 
     pub(crate) fn report(&self, changes: &[TopicChange]) {
-        if let Some(observer) = self.hub.observer.get().filter(|_| !changes.is_empty()) {
+        if let Some(observer) = self.shared.observer.get().filter(|_| !changes.is_empty()) {
             observer(&self.account, changes);
         }
     }

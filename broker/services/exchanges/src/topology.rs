@@ -14,55 +14,55 @@ use tokio::time::Instant;
 
 use crate::catalog::Catalog;
 use crate::exchange::{Binding, Exchange};
-use crate::hub::Hub;
 use crate::lease::Lease;
-use crate::row::Place;
-use crate::sweep::Waste;
-use crate::view::{Change, View, Writer};
-use crate::{Refusal, STREAM, TopicChange, others};
+use crate::row::RowRef;
+use crate::shared::SharedState;
+use crate::sweep::Garbage;
+use crate::view::{Change, View, ViewWriter};
+use crate::{Refusal, STREAM, TopicChange, peers};
 
 /// Maximum changes in flight per account and node.
-pub(crate) const CHANGES: u32 = 1_024;
+pub(crate) const MAX_CONCURRENT_CHANGES: u32 = 1_024;
 /// Minimum remaining lease time after [`Topology::refreshed`].
-const MARGIN: Duration = Duration::from_secs(1);
+const LEASE_MARGIN: Duration = Duration::from_secs(1);
 
 pub struct Topology {
     pub(crate) account: Arc<str>,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) shared: Arc<SharedState>,
     pub(crate) view: Arc<ArcSwap<View>>,
     /// Held from a change of the catalog until the view reflects it.
-    pub(crate) writer: tokio::sync::Mutex<Writer>,
+    pub(crate) writer: tokio::sync::Mutex<ViewWriter>,
     catalog: Mutex<Catalog>,
-    waste: Mutex<Waste>,
+    garbage: Mutex<Garbage>,
     pub(crate) lease: Lease,
     /// The last sequence applied to the view. Its receivers are also woken when the lease is extended.
-    pub(crate) routed: watch::Sender<u64>,
+    pub(crate) applied_seq: watch::Sender<u64>,
     /// The last sequence known to be applied on all nodes.
-    known_everywhere: AtomicU64,
+    cluster_applied_seq: AtomicU64,
     /// A time by which the stream existed.
     created: watch::Sender<Instant>,
     /// The highest sequence that this node has promised to apply, and when. A lease requested before then may not cover it.
     pub(crate) promised: watch::Sender<(u64, Instant)>,
     /// Limits concurrent changes. An exclusive change takes all permits.
-    pub(crate) changes: Semaphore,
+    pub(crate) change_permits: Semaphore,
 }
 
 impl Topology {
-    pub(crate) fn new(hub: &Arc<Hub>, account: &str) -> Self {
+    pub(crate) fn new(shared: &Arc<SharedState>, account: &str) -> Self {
         let view = Arc::default();
         Self {
             account: account.into(),
-            hub: Arc::clone(hub),
-            writer: Writer::new(&view).into(),
+            shared: Arc::clone(shared),
+            writer: ViewWriter::new(&view).into(),
             view,
             catalog: Mutex::new(Catalog::new(&mut Vec::new())),
-            waste: Mutex::default(),
+            garbage: Mutex::default(),
             lease: Lease::default(),
-            routed: watch::Sender::new(0),
-            known_everywhere: AtomicU64::new(0),
+            applied_seq: watch::Sender::new(0),
+            cluster_applied_seq: AtomicU64::new(0),
             created: watch::Sender::new(Instant::now()),
             promised: watch::Sender::new((0, Instant::now())),
-            changes: Semaphore::new(CHANGES as usize),
+            change_permits: Semaphore::new(MAX_CONCURRENT_CHANGES as usize),
         }
     }
 
@@ -70,12 +70,12 @@ impl Topology {
         self.catalog.lock()
     }
 
-    pub(crate) fn waste(&self) -> MutexGuard<'_, Waste> {
-        self.waste.lock()
+    pub(crate) fn garbage(&self) -> MutexGuard<'_, Garbage> {
+        self.garbage.lock()
     }
 
-    pub(crate) fn authorize(&self, catalog: &mut Catalog, link: Place) -> Option<Change> {
-        catalog.authorize(link, &self.account, &**self.hub.authorizer.get()?)
+    pub(crate) fn authorize(&self, catalog: &mut Catalog, link: RowRef) -> Option<Change> {
+        catalog.authorize(link, &self.account, &**self.shared.authorizer.get()?)
     }
 
     pub(crate) async fn reauthorize(&self) {
@@ -95,22 +95,22 @@ impl Topology {
     }
 
     /// Resets the state before a full reload.
-    pub(crate) fn begin_anew(&self) {
-        *self.waste() = Waste::default();
+    pub(crate) fn reset(&self) {
+        *self.garbage() = Garbage::default();
         self.created.send_replace(Instant::now());
         self.report(&[TopicChange::Reset]);
-        self.known_everywhere.store(0, Ordering::Release);
-        self.routed.send_replace(0);
+        self.cluster_applied_seq.store(0, Ordering::Release);
+        self.applied_seq.send_replace(0);
     }
 
     /// Extends the lease, once all rows that the leader had at the time of the request are applied.
-    pub(crate) fn extend(&self, asked: Instant) {
-        match self.hub.streams.is_clustered() {
-            true => self.lease.extend(asked),
-            false => self.lease.extend_for_ever(),
+    pub(crate) fn extend_lease(&self, requested_at: Instant) {
+        match self.shared.streams.is_clustered() {
+            true => self.lease.extend(requested_at),
+            false => self.lease.extend_forever(),
         }
         // Wake the tasks that wait for the lease.
-        self.routed.send_modify(|_| ());
+        self.applied_seq.send_modify(|_| ());
     }
 
     /// Calls `each` once with the name of every queue that gets the message. The caller checks that the queues exist. It neither
@@ -151,7 +151,7 @@ impl Topology {
         self.view
             .load()
             .route(exchange, message, each, |name| {
-                self.hub.authorizer.get()?.alternate(&self.account, name)
+                self.shared.authorizer.get()?.alternate(&self.account, name)
             })
             .ok_or_else(|| Refusal::NoExchange(exchange.into()))
     }
@@ -173,7 +173,7 @@ impl Topology {
     }
 
     /// Whether this is a delayed-message exchange. As cheap as [`route`](Topology::route).
-    pub fn delays(&self, exchange: &str) -> bool {
+    pub fn is_delayed(&self, exchange: &str) -> bool {
         let view = self.view.load();
         view.exchange(exchange)
             .is_some_and(|exchange| &*exchange.kind == crate::matching::DELAYED)
@@ -181,9 +181,11 @@ impl Topology {
 
     /// Waits until this node has all confirmed changes and a valid lease.
     pub async fn refreshed(&self) {
-        let mut routed = self.routed.subscribe();
+        let mut applied_seq = self.applied_seq.subscribe();
         // The sender lives as long as `self`, so this cannot fail.
-        let _ = routed.wait_for(|_| self.lease.lasts(MARGIN)).await;
+        let _ = applied_seq
+            .wait_for(|_| self.lease.is_valid_for(LEASE_MARGIN))
+            .await;
     }
 
     /// Looks up an exchange, as for a passive declaration.
@@ -208,28 +210,33 @@ impl Topology {
         let catalog = self.catalog();
         let exchanges = catalog.exchanges();
         exchanges
-            .map(|known| (Arc::clone(&known.name), Exchange::clone(&known.exchange)))
+            .map(|entry| (Arc::clone(&entry.name), Exchange::clone(&entry.exchange)))
             .collect()
     }
 
     /// Up to `limit` bindings after `after`, grouped by exchange. Each comes with the cursor for the next page.
-    pub fn bindings(&self, after: Option<Place>, most: usize) -> Vec<(Place, Binding)> {
-        self.catalog().page(after, most)
+    pub fn bindings(&self, after: Option<RowRef>, limit: usize) -> Vec<(RowRef, Binding)> {
+        self.catalog().page(after, limit)
     }
 
     /// Waits until this node has applied the row at `seq`, or has no valid lease.
-    pub(crate) async fn routes(&self, seq: u64) {
+    pub(crate) async fn wait_applied(&self, seq: u64) {
         self.promised
             .send_modify(|promised| *promised = (promised.0.max(seq), Instant::now()));
-        let mut routed = self.routed.subscribe();
+        let mut applied_seq = self.applied_seq.subscribe();
         if self.lease.was_granted() {
             // An idle node has no lease, but still routes messages that are not acknowledged.
-            let _ = tokio::time::timeout(MARGIN, routed.wait_for(|routed| *routed >= seq)).await;
+            let _ = tokio::time::timeout(
+                LEASE_MARGIN,
+                applied_seq.wait_for(|applied_seq| *applied_seq >= seq),
+            )
+            .await;
         }
-        let is_routed = |routed: &u64| *routed >= seq || !self.lease.is_valid();
+        let is_applied = |applied_seq: &u64| *applied_seq >= seq || !self.lease.is_valid();
         loop {
             // Lease expiry sends no notification, so poll with a timeout.
-            let waiting = tokio::time::timeout(crate::lease::LEASE, routed.wait_for(is_routed));
+            let waiting =
+                tokio::time::timeout(crate::lease::LEASE_DURATION, applied_seq.wait_for(is_applied));
             if waiting.await.is_ok() {
                 return;
             }
@@ -237,18 +244,18 @@ impl Topology {
     }
 
     /// Waits until every node has applied the rows up to `seq`, or has lost its lease.
-    pub(crate) async fn known_everywhere(&self, seq: u64) {
-        if seq <= self.known_everywhere.load(Ordering::Acquire) {
+    pub(crate) async fn wait_applied_everywhere(&self, seq: u64) {
+        if seq <= self.cluster_applied_seq.load(Ordering::Acquire) {
             return;
         }
-        self.routes(seq).await;
+        self.wait_applied(seq).await;
 
         // A node that does not know of the stream yet assumes that there are no bindings.
-        if let Ok(stream) = self.hub.streams.find(&self.account, STREAM) {
+        if let Ok(stream) = self.shared.streams.find(&self.account, STREAM) {
             let created = *self.created.borrow();
-            self.hub.streams.enforce(stream.id(), created).await;
+            self.shared.streams.enforce(stream.id(), created).await;
         }
-        others::route(self, seq).await;
-        self.known_everywhere.fetch_max(seq, Ordering::Release);
+        peers::wait_for_peers(self, seq).await;
+        self.cluster_applied_seq.fetch_max(seq, Ordering::Release);
     }
 }

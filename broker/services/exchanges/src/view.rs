@@ -13,7 +13,7 @@ use crate::exchange::Exchange;
 use crate::{row, topic};
 
 /// Interval for checking whether readers have released the spare copy.
-const PAUSE: Duration = Duration::from_micros(100);
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 #[derive(Debug, Default)]
 pub(crate) struct View {
@@ -44,12 +44,12 @@ pub(crate) enum Change {
         row: Arc<[u8]>,
     },
     /// A queue got its first binding.
-    Name {
+    AddQueue {
         number: u64,
         queue: Arc<str>,
     },
     /// A queue lost its last binding.
-    Forget {
+    RemoveQueue {
         number: u64,
     },
 }
@@ -123,8 +123,8 @@ impl View {
                     self.exchanges.unbind(exchange, target, key, &arguments);
                 }
             }
-            Change::Name { number, queue } => drop(self.queues.insert(*number, Arc::clone(queue))),
-            Change::Forget { number } => drop(self.queues.remove(number)),
+            Change::AddQueue { number, queue } => drop(self.queues.insert(*number, Arc::clone(queue))),
+            Change::RemoveQueue { number } => drop(self.queues.remove(number)),
         }
     }
 }
@@ -136,21 +136,21 @@ fn parts(row: &[u8]) -> Option<(Target, &[u8], Table<'_>)> {
 }
 
 /// The single writer of the double-buffered view.
-pub(crate) struct Writer {
-    shown: Arc<ArcSwap<View>>,
+pub(crate) struct ViewWriter {
+    active: Arc<ArcSwap<View>>,
     /// The inactive copy, which lacks the changes in `missed`.
     spare: Arc<View>,
-    lacks: Vec<Change>,
+    missed: Vec<Change>,
 }
 
-impl Writer {
+impl ViewWriter {
     /// Starts with an empty view.
-    pub(crate) fn new(shown: &Arc<ArcSwap<View>>) -> Self {
-        shown.store(Arc::default());
+    pub(crate) fn new(active: &Arc<ArcSwap<View>>) -> Self {
+        active.store(Arc::default());
         Self {
-            shown: Arc::clone(shown),
+            active: Arc::clone(active),
             spare: Arc::default(),
-            lacks: Vec::new(),
+            missed: Vec::new(),
         }
     }
 
@@ -163,13 +163,13 @@ impl Writer {
             // Wait for readers that loaded this copy while it was active.
             match Arc::get_mut(&mut self.spare) {
                 Some(view) => break view,
-                None => tokio::time::sleep(PAUSE).await,
+                None => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
-        for change in self.lacks.iter().chain(&changes) {
+        for change in self.missed.iter().chain(&changes) {
             view.apply(change);
         }
-        self.lacks = changes;
-        self.spare = self.shown.swap(Arc::clone(&self.spare));
+        self.missed = changes;
+        self.spare = self.active.swap(Arc::clone(&self.spare));
     }
 }

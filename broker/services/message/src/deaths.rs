@@ -6,12 +6,14 @@ use crate::block::{self, Writer};
 use crate::routing;
 use crate::table::{DEATHS, EXCHANGE, ROUTING_KEY};
 
-const FIRST: &str = "x-first-death-";
-const LAST: &str = "x-last-death-";
+const FIRST_DEATH_PREFIX: &str = "x-first-death-";
+const LAST_DEATH_PREFIX: &str = "x-last-death-";
 
 /// Whether dead-lettering writes the header with this name.
 pub(crate) fn is_history(name: &[u8]) -> bool {
-    name == DEATHS.as_bytes() || name.starts_with(FIRST.as_bytes()) || name.starts_with(LAST.as_bytes())
+    name == DEATHS.as_bytes()
+        || name.starts_with(FIRST_DEATH_PREFIX.as_bytes())
+        || name.starts_with(LAST_DEATH_PREFIX.as_bytes())
 }
 
 /// One `x-death` entry: all deaths with the same reason in the same queue.
@@ -44,7 +46,7 @@ impl Death {
             time,
             exchange: exchange.into(),
             routing_keys: std::iter::once(String::from_utf8_lossy(&key).into())
-                .chain(routing::more_keys(headers, false))
+                .chain(routing::cc_keys(headers, false))
                 .collect(),
             original_expiration: routing::ttl_ms(headers).map(|ttl_ms| ttl_ms.to_string().into()),
         }
@@ -65,7 +67,7 @@ impl Deaths {
 
     /// Adds a death. If an entry has the same reason and queue, increments its count and moves it to the front.
     pub fn add(&mut self, death: Death) {
-        let is_same = |of: &Death| of.queue == death.queue && of.reason == death.reason;
+        let is_same = |entry: &Death| entry.queue == death.queue && entry.reason == death.reason;
         let death = match self.0.iter().position(is_same) {
             Some(at) => {
                 let known = self.0.remove(at);
@@ -94,16 +96,16 @@ impl Deaths {
             && block::trusted(headers, "x-first-death-reason").is_some();
         let mut writer = Writer::without(headers, |line| {
             let is_replaced =
-                is_history(line.name) && !(has_first && line.name.starts_with(FIRST.as_bytes()));
+                is_history(line.name) && !(has_first && line.name.starts_with(FIRST_DEATH_PREFIX.as_bytes()));
             is_replaced || routing::is_ttl(line) || line.is_trusted(EXCHANGE) || line.is_trusted(ROUTING_KEY)
         });
-        if !exchange.is_empty() || routing::more_keys(headers, true).next().is_some() {
+        if !exchange.is_empty() || routing::cc_keys(headers, true).next().is_some() {
             writer.property(EXCHANGE, exchange);
             writer.property(ROUTING_KEY, key);
         }
         for (prefix, death) in [
-            (FIRST, self.0.last().filter(|_| !has_first)),
-            (LAST, self.0.first()),
+            (FIRST_DEATH_PREFIX, self.0.last().filter(|_| !has_first)),
+            (LAST_DEATH_PREFIX, self.0.first()),
         ] {
             let Some(death) = death else { continue };
             let lines = [
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_are_counted() {
+    fn repeated_deaths_are_counted() {
         let mut deaths = Deaths::default();
         for _ in 0..3 {
             deaths.add(death("work", Death::REJECTED));
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_say_it() {
+    fn history_round_trips_through_headers() {
         let block = b"NATS/1.0\r\nkind: a\r\nexpiration: 50\r\n\r\n";
         let mut deaths = Deaths::read(block);
         deaths.add(Death::of(block, "expired", "a%b", 7));

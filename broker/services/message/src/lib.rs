@@ -19,7 +19,7 @@ mod table;
 mod tests;
 
 pub use routing::{
-    due_ms, is_stored, more_keys, priority, route, ttl_ms, with_delay_elapsed, with_due, with_key,
-    with_more_keys, with_offset, with_qos, with_reply, with_route, with_user_headers, with_via,
+    cc_keys, due_ms, is_stored, priority, route, ttl_ms, with_cc_keys, with_delay_elapsed, with_due,
+    with_key, with_offset, with_qos, with_reply, with_route, with_user_headers, with_via,
 };
 pub use table::{DELAY, OFFSET};

@@ -18,7 +18,7 @@ const SUBJECT_KEY: &str = "amq.rabbitmq.reply-to.subject.";
 const QUEUE: &[u8] = b"$QUEUE.";
 
 /// The longest reply subject that every protocol can express.
-const MAX_SUBJECT_BYTES: usize = wire_amqp::MAX_SHORT_BYTES - SUBJECT_KEY.len();
+const MAX_SUBJECT_BYTES: usize = wire_amqp::MAX_SHORT_STRING_BYTES - SUBJECT_KEY.len();
 /// The longest correlation ID that a reply subject carries.
 const MAX_CORRELATION_BYTES: usize = 256;
 

@@ -54,7 +54,7 @@ pub fn route(block: &[u8]) -> Option<(String, Vec<u8>)> {
 }
 
 /// Replaces the `CC` and `BCC` routing keys that a queue stores with a message (format 5).
-pub fn with_more_keys(block: &[u8], cc: &[Box<[u8]>], bcc: &[Box<[u8]>]) -> Vec<u8> {
+pub fn with_cc_keys(block: &[u8], cc: &[Box<[u8]>], bcc: &[Box<[u8]>]) -> Vec<u8> {
     let mut writer = Writer::without(block, |line| line.is_trusted(CC) || line.is_trusted(BCC));
     for (name, keys) in [(CC, cc), (BCC, bcc)] {
         keys.iter().for_each(|key| writer.property(name, key));
@@ -63,7 +63,7 @@ pub fn with_more_keys(block: &[u8], cc: &[Box<[u8]>], bcc: &[Box<[u8]>]) -> Vec<
 }
 
 /// The keys set by [`with_cc_keys`].
-pub fn more_keys(block: &[u8], with_bcc: bool) -> impl Iterator<Item = Box<str>> {
+pub fn cc_keys(block: &[u8], with_bcc: bool) -> impl Iterator<Item = Box<str>> {
     block::lines(block)
         .filter(move |line| (line.is(CC) || with_bcc && line.is(BCC)) && line.tag() == Tag::Property)
         .map(|line| String::from_utf8_lossy(&line.decode().value).into())

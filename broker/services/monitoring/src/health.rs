@@ -59,7 +59,7 @@ impl Unhealthy {
 impl Reply {
     /// The `/healthz` response of a healthy process.
     #[must_use]
-    pub fn well() -> Self {
+    pub fn healthy() -> Self {
         render(&[], false)
     }
 }
@@ -92,22 +92,22 @@ pub(crate) fn endpoint(checks: Vec<(&'static str, HealthCheck)>) -> Handler {
 
 async fn report(checks: Arc<Vec<(&'static str, HealthCheck)>>, request: Request) -> Result<Reply, BadQuery> {
     let details = request.query.bool("details")?;
-    let mut found = Vec::new();
+    let mut failures = Vec::new();
     for (name, check) in checks.iter() {
         if let Err(unhealthy) = check(request.clone()).await {
             tracing::warn!(check = name, "health check failed: {}", unhealthy.error);
-            found.push((*name, unhealthy));
+            failures.push((*name, unhealthy));
             if !details {
                 break;
             }
         }
     }
-    Ok(render(&found, details))
+    Ok(render(&failures, details))
 }
 
 /// Renders compact JSON without the status code, as nats-server does over HTTP.
-fn render(found: &[(&str, Unhealthy)], details: bool) -> Reply {
-    let first = found.first().map(|(_, unhealthy)| unhealthy);
+fn render(failures: &[(&str, Unhealthy)], details: bool) -> Reply {
+    let first = failures.first().map(|(_, unhealthy)| unhealthy);
     let body = Body {
         status: match first {
             None => "ok",
@@ -118,7 +118,7 @@ fn render(found: &[(&str, Unhealthy)], details: bool) -> Reply {
             .filter(|_| !details)
             .map(|unhealthy| unhealthy.error.as_str()),
         errors: if details {
-            found
+            failures
                 .iter()
                 .map(|(name, unhealthy)| Detail {
                     r#type: name,
@@ -142,32 +142,32 @@ fn render(found: &[(&str, Unhealthy)], details: bool) -> Reply {
 mod tests {
     use super::*;
 
-    fn answer(found: &[(&str, Unhealthy)], details: bool) -> (u16, String) {
-        let reply = render(found, details);
+    fn response(failures: &[(&str, Unhealthy)], details: bool) -> (u16, String) {
+        let reply = render(failures, details);
         (reply.status().as_u16(), reply.into_body())
     }
 
     #[test]
     fn a_healthy_process() {
-        assert_eq!(answer(&[], false), (200, r#"{"status":"ok"}"#.into()));
-        assert_eq!(answer(&[], true), (200, r#"{"status":"ok"}"#.into()));
+        assert_eq!(response(&[], false), (200, r#"{"status":"ok"}"#.into()));
+        assert_eq!(response(&[], true), (200, r#"{"status":"ok"}"#.into()));
     }
 
     #[test]
     fn one_error_without_details() {
-        let found = [("JETSTREAM", Unhealthy::unavailable("JetStream not enabled"))];
+        let failures = [("JETSTREAM", Unhealthy::unavailable("JetStream not enabled"))];
         let expected = r#"{"status":"unavailable","error":"JetStream not enabled"}"#;
-        assert_eq!(answer(&found, false), (503, expected.into()));
+        assert_eq!(response(&failures, false), (503, expected.into()));
     }
 
     #[test]
     fn details_name_each_part() {
-        let found = [(
+        let failures = [(
             "BAD_REQUEST",
             Unhealthy::bad_request(r#""account" must not be empty"#),
         )];
         let expected =
             r#"{"status":"error","errors":[{"type":"BAD_REQUEST","error":"\"account\" must not be empty"}]}"#;
-        assert_eq!(answer(&found, true), (400, expected.into()));
+        assert_eq!(response(&failures, true), (400, expected.into()));
     }
 }

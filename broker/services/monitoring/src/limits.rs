@@ -8,13 +8,13 @@ use rustix::process::{Resource, getrlimit};
 pub const MAX_CONNECTIONS: usize = 128;
 
 /// One listener may use at most one in this many of the process's file descriptors.
-const PART_OF_FILES: u64 = 32;
+const OPEN_FILES_DIVISOR: u64 = 32;
 
 /// Returns the connection limit, scaled so that monitoring cannot exhaust the broker's file descriptors.
 pub(crate) fn connections() -> usize {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let part = usize::try_from(files / PART_OF_FILES).unwrap_or(MAX_CONNECTIONS);
-    part.clamp(2, MAX_CONNECTIONS)
+    let share = usize::try_from(files / OPEN_FILES_DIVISOR).unwrap_or(MAX_CONNECTIONS);
+    share.clamp(2, MAX_CONNECTIONS)
 }
 
 /// Maximum number of concurrent requests, counted until the last byte of the response is handed to the socket. Further requests
@@ -25,12 +25,12 @@ pub const MAX_REQUESTS: usize = 16;
 pub const MAX_HEAD_BYTES: usize = 16 * 1024;
 
 /// Time limit for receiving a request head, counted from the previous response.
-pub const HEAD_TIME: Duration = Duration::from_secs(30);
+pub const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
+pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time limit for an endpoint's handler and, separately, for waiting for a request slot.
-pub const REQUEST_TIME: Duration = Duration::from_secs(10);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Age at which a connection is closed, after any response in progress.
 pub const CONNECTION_AGE: Duration = Duration::from_secs(60);

@@ -24,14 +24,14 @@ use tower_service::Service as _;
 
 use crate::config::AdminConfig;
 use crate::error::AdminError;
-use crate::limits::{self, CONNECTION_AGE, HANDSHAKE_TIME, HEAD_TIME, LINGER, MAX_HEAD_BYTES};
+use crate::limits::{self, CONNECTION_AGE, HEAD_TIMEOUT, LINGER, MAX_HEAD_BYTES, TLS_HANDSHAKE_TIMEOUT};
 use crate::registry::Registry;
 use crate::site;
 
 /// Delay after a failed accept (such as for lack of file descriptors), so that the loop does not spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Minimum interval between warnings about failed accepts.
-const SAY: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A running monitoring server.
 #[derive(Debug)]
@@ -81,12 +81,12 @@ where
     let mut tasks = JoinSet::new();
     for (bound, site) in sites {
         if let Some(Bound { listener, .. }) = bound {
-            let door = Door {
+            let state = ListenerState {
                 tls: tls.clone(),
                 site,
                 stopping: stopping.clone(),
             };
-            tasks.spawn(accept(listener, door));
+            tasks.spawn(accept(listener, state));
         }
     }
     tasks.spawn(async move {
@@ -126,38 +126,38 @@ fn bind(host: &str, port: Option<u16>) -> Result<Option<Bound>, AdminError> {
 
 /// State shared by the connections of one listener.
 #[derive(Clone)]
-struct Door {
+struct ListenerState {
     tls: Option<watch::Receiver<Arc<rustls::ServerConfig>>>,
     site: Router,
     /// Closed to signal shutdown.
     stopping: watch::Receiver<()>,
 }
 
-async fn accept(listener: TcpListener, door: Door) {
-    let places = Arc::new(Semaphore::new(limits::connections()));
+async fn accept(listener: TcpListener, state: ListenerState) {
+    let permits = Arc::new(Semaphore::new(limits::connections()));
     let mut connections = JoinSet::new();
-    let mut stopping = door.stopping.clone();
-    let mut said: Option<Instant> = None;
+    let mut stopping = state.stopping.clone();
+    let mut last_warning: Option<Instant> = None;
     loop {
-        let place = Arc::clone(&places).acquire_owned();
-        let accepted = async { (place.await, listener.accept().await) };
+        let permit = Arc::clone(&permits).acquire_owned();
+        let accepted = async { (permit.await, listener.accept().await) };
         tokio::select! {
             () = stopped(&mut stopping) => break,
             Some(_) = connections.join_next() => {}
-            (Ok(place), accepted) = accepted => match accepted {
+            (Ok(permit), accepted) = accepted => match accepted {
                 Ok((stream, _)) => {
-                    let door = door.clone();
+                    let state = state.clone();
                     connections.spawn(async move {
-                        connect(stream, door).await;
-                        drop(place);
+                        handle_connection(stream, state).await;
+                        drop(permit);
                     });
                 }
                 Err(problem) => {
-                    if said.is_none_or(|said| said.elapsed() >= SAY) {
-                        said = Some(Instant::now());
+                    if last_warning.is_none_or(|last_warning| last_warning.elapsed() >= WARN_INTERVAL) {
+                        last_warning = Some(Instant::now());
                         tracing::warn!("cannot accept monitoring connection: {problem}; retrying");
                     }
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_RETRY_DELAY).await;
                 }
             },
         }
@@ -171,17 +171,17 @@ async fn stopped(stopping: &mut watch::Receiver<()>) {
     while stopping.changed().await.is_ok() {}
 }
 
-async fn connect(stream: TcpStream, mut door: Door) {
+async fn handle_connection(stream: TcpStream, mut state: ListenerState) {
     // Failing to set this only costs latency.
     let _ = stream.set_nodelay(true);
-    let acceptor = door
+    let acceptor = state
         .tls
         .as_ref()
         .map(|tls| TlsAcceptor::from(Arc::clone(&tls.borrow())));
     let ended = match acceptor {
-        None => converse(stream, door.site, &mut door.stopping).await,
-        Some(tls) => match timeout(HANDSHAKE_TIME, tls.accept(stream)).await {
-            Ok(Ok(stream)) => converse(stream, door.site, &mut door.stopping).await,
+        None => serve_http(stream, state.site, &mut state.stopping).await,
+        Some(tls) => match timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
+            Ok(Ok(stream)) => serve_http(stream, state.site, &mut state.stopping).await,
             Ok(Err(problem)) => Err(problem.into()),
             Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
         },
@@ -194,7 +194,7 @@ async fn connect(stream: TcpStream, mut door: Door) {
 type ConnectionError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Serves requests until the client disconnects, the connection reaches its maximum age, or the server stops.
-async fn converse<T>(
+async fn serve_http<T>(
     stream: T,
     site: Router,
     stopping: &mut watch::Receiver<()>,
@@ -205,7 +205,7 @@ where
     let service = service_fn(move |request: hyper::Request<Incoming>| site.clone().call(request));
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIME)
+        .header_read_timeout(HEAD_TIMEOUT)
         .half_close(true)
         .max_header_size(MAX_HEAD_BYTES)
         .max_buf_size(MAX_HEAD_BYTES);

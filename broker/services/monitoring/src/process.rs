@@ -76,8 +76,8 @@ impl Stat {
     /// Parses fields 14, 15 (utime, stime) and 22 (starttime) of proc_pid_stat(5). Fields are counted from the end of the
     /// process name, which may contain spaces and parentheses.
     fn parse(text: &str) -> Option<Self> {
-        let (_, behind_name) = text.rsplit_once(')')?;
-        let fields: Vec<&str> = behind_name.split_whitespace().collect();
+        let (_, after_name) = text.rsplit_once(')')?;
+        let fields: Vec<&str> = after_name.split_whitespace().collect();
         let field = |number: usize| fields.get(number - 3)?.parse::<f64>().ok();
         Some(Self {
             cpu_ticks: field(14)? + field(15)?,
@@ -115,9 +115,9 @@ pub(crate) fn families() -> Vec<Family> {
         .with(&[], usage.start_time_seconds),
         Family::gauge("process_threads", "Number of OS threads in the process.").with(&[], usage.threads),
     ];
-    if let Some(most) = usage.max_fds {
+    if let Some(max_fds) = usage.max_fds {
         families.push(
-            Family::gauge("process_max_fds", "Maximum number of open file descriptors.").with(&[], most),
+            Family::gauge("process_max_fds", "Maximum number of open file descriptors.").with(&[], max_fds),
         );
     }
     families
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_brackets_and_blanks() {
+    fn process_name_may_contain_parentheses_and_spaces() {
         let text = "42 (a) b (c) S 1 42 42 0 -1 4194560 1 0 0 0 150 50 0 0 20 0 8 0 9900 1000 200";
         let stat = Stat::parse(text).expect("a stat line");
         assert_eq!((stat.cpu_ticks, stat.start_ticks), (200.0, 9900.0));
@@ -203,7 +203,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn this_process() {
+    fn usage_of_this_process_is_plausible() {
         let usage = usage().expect("/proc");
         assert!(usage.resident_bytes > 0 && usage.virtual_bytes >= usage.resident_bytes);
         assert!(usage.open_fds >= 3 && usage.threads >= 1);

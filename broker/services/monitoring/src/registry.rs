@@ -16,14 +16,14 @@ use crate::request::Request;
 pub type Handler = Arc<dyn Fn(Request) -> BoxFuture<'static, Reply> + Send + Sync>;
 
 /// Wraps an async function that returns a [`Reply`], or a `Result` of one, as a [`Handler`].
-pub fn handler<F, Fut, R>(answer: F) -> Handler
+pub fn handler<F, Fut, R>(respond: F) -> Handler
 where
     F: Fn(Request) -> Fut + Send + Sync + 'static,
     Fut: Future<Output = R> + Send + 'static,
     R: Into<Reply>,
 {
     Arc::new(move |request| {
-        let reply = answer(request);
+        let reply = respond(request);
         Box::pin(async move { reply.await.into() })
     })
 }

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_several_counts_and_escapes_are_resolved() {
+    fn first_value_wins_and_escapes_are_decoded() {
         let query = Query::parse("acc=%24G&acc=other&test=a+b&empty=");
         assert_eq!(query.get("acc"), Some("$G"));
         assert_eq!(query.get("test"), Some("a b"));
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_switches() {
+    fn numbers_and_booleans() {
         let query = Query::parse("on=true&off=F&low=-3&plus=%2B4&cid=18446744073709551615");
         assert_eq!(query.bool("on"), Ok(true));
         assert_eq!(query.bool("off"), Ok(false));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_read_as_nats_servers() {
+    fn errors_match_nats_server() {
         let query = Query::parse("limit=x&big=99999999999999999999&cid=-1&subs=zz");
         assert_eq!(
             error(query.int("limit")),

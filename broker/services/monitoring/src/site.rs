@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use crate::index;
-use crate::limits::{CHUNK_BYTES, MAX_REQUESTS, REQUEST_TIME};
+use crate::limits::{CHUNK_BYTES, MAX_REQUESTS, REQUEST_TIMEOUT};
 use crate::registry::{Handler, Registry, RequestCounts};
 use crate::reply::Reply;
 use crate::request::{Query, Request};
@@ -36,7 +36,7 @@ struct Endpoint {
     handler: Handler,
     counts: Arc<RequestCounts>,
     /// Limits concurrent requests. Shared by all endpoints of a listener except the probes.
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 /// Builds the monitoring port's router: all endpoints, under `base_path`.
@@ -73,7 +73,7 @@ fn builtin(registry: &Registry) -> Routes {
 }
 
 fn router(registry: &Registry, base_path: &str, routes: Routes) -> Router {
-    let turns = Arc::new(Semaphore::new(MAX_REQUESTS));
+    let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
     // The base path is literal text, even where it looks like a route pattern.
     let base_path = base_path.replace('{', "{{").replace('}', "}}");
     let mut router = Router::new().without_v07_checks();
@@ -82,35 +82,38 @@ fn router(registry: &Registry, base_path: &str, routes: Routes) -> Router {
             path,
             handler,
             counts: registry.request_counts(),
-            turns: match PROBES.contains(&path) {
+            permits: match PROBES.contains(&path) {
                 true => Arc::new(Semaphore::new(MAX_REQUESTS)),
-                false => Arc::clone(&turns),
+                false => Arc::clone(&permits),
             },
         };
         router = router.route(
             &format!("{base_path}{route}"),
-            get(answer).fallback(refuse).with_state(endpoint),
+            get(handle_request).fallback(refuse).with_state(endpoint),
         );
     }
     router.fallback(refuse)
 }
 
-async fn answer(State(endpoint): State<Endpoint>, RawQuery(query): RawQuery) -> Response<Delivery> {
+async fn handle_request(
+    State(endpoint): State<Endpoint>,
+    RawQuery(query): RawQuery,
+) -> Response<ChunkedBody> {
     endpoint.counts.add(endpoint.path);
-    let Ok(Ok(turn)) = timeout(REQUEST_TIME, endpoint.turns.acquire_owned()).await else {
+    let Ok(Ok(permit)) = timeout(REQUEST_TIMEOUT, endpoint.permits.acquire_owned()).await else {
         return respond(Reply::error(503, "too many concurrent requests\n"), None);
     };
     let request = Request {
         path: endpoint.path.into(),
         query: Query::parse(&query.unwrap_or_default()),
     };
-    match timeout(REQUEST_TIME, (endpoint.handler)(request)).await {
-        Ok(reply) => respond(reply, Some(turn)),
+    match timeout(REQUEST_TIMEOUT, (endpoint.handler)(request)).await {
+        Ok(reply) => respond(reply, Some(permit)),
         Err(_) => respond(Reply::error(503, "request timed out\n"), None),
     }
 }
 
-async fn refuse(method: Method) -> Response<Delivery> {
+async fn refuse(method: Method) -> Response<ChunkedBody> {
     if method == Method::GET || method == Method::HEAD {
         return respond(Reply::not_found(), None);
     }
@@ -129,19 +132,19 @@ fn normalized(base_path: &str) -> String {
     }
 }
 
-fn respond(reply: Reply, turn: Option<OwnedSemaphorePermit>) -> Response<Delivery> {
+fn respond(reply: Reply, permit: Option<OwnedSemaphorePermit>) -> Response<ChunkedBody> {
     let status = reply.status();
     let content_type = reply.content_type();
-    let for_scripts = matches!(reply, Reply::Json { .. });
-    let mut response = Response::new(Delivery {
+    let allows_cors = matches!(reply, Reply::Json { .. });
+    let mut response = Response::new(ChunkedBody {
         rest: reply.into_body().into(),
-        _turn: turn,
+        _permit: permit,
     });
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    if for_scripts {
+    if allows_cors {
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     }
     response
@@ -149,12 +152,12 @@ fn respond(reply: Reply, turn: Option<OwnedSemaphorePermit>) -> Response<Deliver
 
 /// A response body that is emitted in chunks. It holds the request's permit until it is dropped, so that responses to slow
 /// readers count as requests in progress.
-struct Delivery {
+struct ChunkedBody {
     rest: Bytes,
-    _turn: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Body for Delivery {
+impl Body for ChunkedBody {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 

@@ -70,10 +70,10 @@ async fn start(config: AdminConfig, registry: Registry) -> (Serving, SocketAddr)
 
 async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, request: &str) -> String {
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // A TLS peer may close without `close_notify`, which is a read error.
-    let _ = stream.read_to_end(&mut answer).await;
-    String::from_utf8(answer).unwrap()
+    let _ = stream.read_to_end(&mut response).await;
+    String::from_utf8(response).unwrap()
 }
 
 async fn get(addr: SocketAddr, path: &str) -> (String, String) {
@@ -82,13 +82,13 @@ async fn get(addr: SocketAddr, path: &str) -> (String, String) {
     split(&exchange(stream, &request).await)
 }
 
-fn split(answer: &str) -> (String, String) {
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+fn split(response: &str) -> (String, String) {
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.to_lowercase(), body.to_owned())
 }
 
 #[tokio::test]
-async fn json_endpoints_answer_in_nats_servers_manner() {
+async fn json_responses_match_nats_server() {
     let (_serving, addr) = start(any_port(), registry()).await;
     let (head, body) = get(addr, "/subsz?limit=7").await;
     assert!(head.starts_with("http/1.1 200 ok"), "{head}");
@@ -102,7 +102,7 @@ async fn json_endpoints_answer_in_nats_servers_manner() {
 }
 
 #[tokio::test]
-async fn a_bad_query_is_a_plain_sentence() {
+async fn a_bad_query_gets_a_plain_text_400() {
     let (_serving, addr) = start(any_port(), registry()).await;
     let (head, body) = get(addr, "/subsz?limit=x").await;
     assert!(head.starts_with("http/1.1 400"), "{head}");
@@ -122,24 +122,24 @@ async fn unknown_paths_and_methods() {
         assert_eq!(body, "404 page not found\n");
     }
     let stream = TcpStream::connect(addr).await.unwrap();
-    let answer = exchange(
+    let response = exchange(
         stream,
         "POST /varz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
     )
     .await;
-    assert!(answer.starts_with("HTTP/1.1 405"), "{answer}");
+    assert!(response.starts_with("HTTP/1.1 405"), "{response}");
 }
 
 #[tokio::test]
 async fn head_has_the_length_and_no_body() {
     let (_serving, addr) = start(any_port(), registry()).await;
     let stream = TcpStream::connect(addr).await.unwrap();
-    let answer = exchange(
+    let response = exchange(
         stream,
         "HEAD /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
     )
     .await;
-    let (head, body) = split(&answer);
+    let (head, body) = split(&response);
     assert!(head.contains("content-length: 15"), "{head}");
     assert_eq!(body, "");
 }
@@ -176,7 +176,7 @@ async fn requests_are_counted_by_endpoint() {
 }
 
 #[tokio::test]
-async fn health_fails_with_its_first_check() {
+async fn healthz_reports_the_first_failing_check() {
     let mut registry = registry();
     registry.health("CONNECTION", Arc::new(|_| Box::pin(async { Ok(()) })));
     registry.health(
@@ -203,7 +203,7 @@ async fn health_fails_with_its_first_check() {
 }
 
 #[tokio::test]
-async fn metrics_on_both_ports_and_nothing_else_on_their_own() {
+async fn metrics_port_serves_only_metrics_and_health() {
     let config = AdminConfig {
         metrics_port: Some(0),
         ..any_port()
@@ -250,7 +250,7 @@ async fn a_connection_serves_several_requests() {
 }
 
 #[tokio::test]
-async fn a_head_beyond_the_bound_is_refused() {
+async fn an_oversized_request_head_is_refused() {
     let (_serving, addr) = start(any_port(), registry()).await;
     let stream = TcpStream::connect(addr).await.unwrap();
     let request = format!(
@@ -259,12 +259,12 @@ async fn a_head_beyond_the_bound_is_refused() {
     );
     let (mut reader, mut writer) = stream.into_split();
     let writing = tokio::spawn(async move { writer.write_all(request.as_bytes()).await });
-    let mut answer = Vec::new();
-    let _ = reader.read_to_end(&mut answer).await;
-    let answer = String::from_utf8(answer).unwrap();
+    let mut response = Vec::new();
+    let _ = reader.read_to_end(&mut response).await;
+    let response = String::from_utf8(response).unwrap();
     assert!(
-        answer.starts_with("HTTP/1.1 414") || answer.starts_with("HTTP/1.1 431"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 414") || response.starts_with("HTTP/1.1 431"),
+        "{response}"
     );
     let _ = writing.await;
 }
@@ -272,7 +272,7 @@ async fn a_head_beyond_the_bound_is_refused() {
 // The tests below run with paused time, which jumps to the next timer whenever all tasks are idle.
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_says_nothing_is_cut() {
+async fn an_incomplete_request_head_times_out() {
     let (_serving, addr) = start(any_port(), registry()).await;
     let mut stream = TcpStream::connect(addr).await.unwrap();
     stream.write_all(b"GET /varz HTTP/1.1\r\nHos").await.unwrap();
@@ -280,7 +280,7 @@ async fn a_client_that_says_nothing_is_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_endpoint_that_hangs_is_given_up() {
+async fn a_hanging_endpoint_times_out() {
     let mut registry = registry();
     registry.route("/hang", handler(|_| pending::<Reply>()));
     let (_serving, addr) = start(any_port(), registry).await;
@@ -290,7 +290,7 @@ async fn an_endpoint_that_hangs_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_reader_is_cut_and_gives_its_turn_back() {
+async fn a_slow_reader_is_disconnected_and_frees_its_permit() {
     let mut registry = registry();
     let delivered = Arc::new(Notify::new());
     let started = Arc::clone(&delivered);
@@ -363,7 +363,7 @@ async fn a_taken_port_is_an_error_with_its_address() {
 }
 
 #[tokio::test]
-async fn all_addresses_are_those_of_both_families() {
+async fn wildcard_host_accepts_ipv4_and_ipv6() {
     let config = AdminConfig {
         host: "0.0.0.0".into(),
         ..any_port()
@@ -378,7 +378,7 @@ async fn all_addresses_are_those_of_both_families() {
 }
 
 #[tokio::test]
-async fn off_means_off() {
+async fn disabled_ports_open_no_listener() {
     let config = AdminConfig {
         port: None,
         ..AdminConfig::default()
@@ -430,12 +430,12 @@ mod tls {
             .connect(name, stream)
             .await
             .unwrap();
-        let answer = exchange(
+        let response = exchange(
             stream,
             "GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
         )
         .await;
-        assert!(answer.ends_with(r#"{"status":"ok"}"#), "{answer}");
+        assert!(response.ends_with(r#"{"status":"ok"}"#), "{response}");
     }
 
     #[tokio::test]
@@ -473,7 +473,7 @@ mod tls {
 }
 
 #[test]
-fn starting_may_move_between_threads() {
-    fn sent<T: Send>(_: T) {}
-    sent(serve(&any_port(), None, registry(), pending()));
+fn the_serve_future_is_send() {
+    fn assert_send<T: Send>(_: T) {}
+    assert_send(serve(&any_port(), None, registry(), pending()));
 }

@@ -5,15 +5,21 @@ use std::sync::atomic::Ordering;
 use mainstem_streams::error::Error;
 use mainstem_streams::matching::Filters;
 
-use crate::admin::clients::waiting;
+use crate::admin::clients::count_backlog;
 use crate::record::Record;
-use crate::store::{MESSAGES, Shelf, Store};
+use crate::store::{AccountStreams, MESSAGES, Store};
 
 impl Store {
     /// Advances a session's cursor until its backlog is within the limits. `end` is the stream's last sequence. Returns whether
     /// any messages were dropped.
-    pub(crate) async fn shorten(&self, account: &str, record: &mut Record, end: u64) -> Result<bool, Error> {
-        let lost = self.pass_messages(account, record, end).await? + self.pass_bytes(account, record).await?;
+    pub(crate) async fn limit_backlog(
+        &self,
+        account: &str,
+        record: &mut Record,
+        end: u64,
+    ) -> Result<bool, Error> {
+        let lost = self.skip_excess_messages(account, record, end).await?
+            + self.skip_excess_bytes(account, record).await?;
         if lost > 0 {
             let before = self.overflowed.fetch_add(lost, Ordering::Relaxed);
             // Log only when the total doubles, since many sessions may stay full for a long time.
@@ -30,9 +36,9 @@ impl Store {
     }
 
     /// Skips the messages in excess of the byte limit, and returns their number.
-    async fn pass_bytes(&self, account: &str, record: &mut Record) -> Result<u64, Error> {
-        let most = self.max_waiting_bytes.load(Ordering::Relaxed);
-        if most == 0 || record.stored_filters().next().is_none() {
+    async fn skip_excess_bytes(&self, account: &str, record: &mut Record) -> Result<u64, Error> {
+        let max = self.max_backlog_bytes.load(Ordering::Relaxed);
+        if max == 0 || record.stored_filters().next().is_none() {
             return Ok(0);
         }
         let filters = Filters::new(
@@ -42,56 +48,64 @@ impl Store {
         );
         let (cursor, lost) = self
             .streams
-            .surplus(account, MESSAGES.name, &filters, record.cursor, most)
+            .surplus(account, MESSAGES.name, &filters, record.cursor, max)
             .await?;
         record.cursor = cursor;
         Ok(lost)
     }
 
     /// Skips the messages in excess of the count limit, and returns their number.
-    async fn pass_messages(&self, account: &str, record: &mut Record, end: u64) -> Result<u64, Error> {
-        let most = self.max_waiting.load(Ordering::Relaxed);
-        if most == 0 || (end + 1).saturating_sub(record.cursor) <= most {
+    async fn skip_excess_messages(&self, account: &str, record: &mut Record, end: u64) -> Result<u64, Error> {
+        let max = self.max_backlog_messages.load(Ordering::Relaxed);
+        if max == 0 || (end + 1).saturating_sub(record.cursor) <= max {
             return Ok(0);
         }
         let filters: Vec<Vec<u8>> = record.stored_filters().collect();
-        let all = waiting(self, account, &filters, record.cursor).await?;
-        if all <= most {
+        let backlog = count_backlog(self, account, &filters, record.cursor).await?;
+        if backlog <= max {
             return Ok(0);
         }
         // Binary search: the backlog from `over_limit` on is too large, and from `within_limit` on it is not.
-        let (mut many, mut few) = (record.cursor, end + 1);
-        while few - many > 1 {
-            let middle = many + (few - many) / 2;
-            match waiting(self, account, &filters, middle).await? > most {
-                true => many = middle,
-                false => few = middle,
+        let (mut over_limit, mut within_limit) = (record.cursor, end + 1);
+        while within_limit - over_limit > 1 {
+            let middle = over_limit + (within_limit - over_limit) / 2;
+            match count_backlog(self, account, &filters, middle).await? > max {
+                true => over_limit = middle,
+                false => within_limit = middle,
             }
         }
-        record.cursor = few;
-        Ok(all - most)
+        record.cursor = within_limit;
+        Ok(backlog - max)
     }
 
     /// Limits the backlog of a session that is being resumed. If it cannot be counted, all of it is delivered.
-    pub(crate) async fn shorten_now(&self, account: &str, record: &mut Record) {
-        if self.max_waiting.load(Ordering::Relaxed) == 0
-            && self.max_waiting_bytes.load(Ordering::Relaxed) == 0
+    pub(crate) async fn limit_backlog_on_resume(&self, account: &str, record: &mut Record) {
+        if self.max_backlog_messages.load(Ordering::Relaxed) == 0
+            && self.max_backlog_bytes.load(Ordering::Relaxed) == 0
         {
             return;
         }
-        if let Ok(end) = self.end_of(account, &MESSAGES).await {
+        if let Ok(end) = self.last_seq_of(account, &MESSAGES).await {
             // On failure, the client just receives more messages than the limit.
-            let _ = self.shorten(account, record, end).await;
+            let _ = self.limit_backlog(account, record, end).await;
         }
     }
 
     /// Limits the backlog of the offline session whose row has the sequence `seq`, and saves it.
-    pub(crate) async fn shorten_kept(&self, shelf: &Shelf, seq: u64, end: u64) -> Result<(), Error> {
-        let account = &*shelf.account.name;
+    pub(crate) async fn limit_stored_backlog(
+        &self,
+        account_streams: &AccountStreams,
+        seq: u64,
+        end: u64,
+    ) -> Result<(), Error> {
+        let account = &*account_streams.account.name;
         if let Some((stored, mut record)) = self.session_at(account, seq).await?
-            && self.shorten(account, &mut record, end).await?
+            && self.limit_backlog(account, &mut record, end).await?
         {
-            match self.rewrite(shelf, (&stored.subject, seq), &record).await {
+            match self
+                .rewrite(account_streams, (&stored.subject, seq), &record)
+                .await
+            {
                 // A client that has reconnected meanwhile keeps its record.
                 Ok(_) | Err(Error::WrongLastSequence { .. }) => {}
                 Err(error) => return Err(error),

@@ -18,30 +18,30 @@ use crate::index::Index;
 use crate::maintenance::{CONCURRENCY, join};
 use crate::message::now_ms;
 use crate::record::Record;
-use crate::store::{Shelf, Store};
+use crate::store::{AccountStreams, Store};
 use crate::will::Will;
 
 /// Maximum number of stored wills being published at once. The others wait for the next pass.
 const MAX_WILLS: usize = 4_096;
 /// Subject prefix of heartbeats. It is under the sessions' prefix, but has one more token than any session's subject.
-const NODES: &str = "$MQTT.sess.node.";
+const HEARTBEAT_PREFIX: &str = "$MQTT.sess.node.";
 
 /// Writes this process's heartbeats until the store or the account's streams are dropped. It is a separate task, so that slow
 /// maintenance cannot delay them.
-pub(crate) async fn live(store: Weak<Store>, shelf: Weak<Shelf>) {
+pub(crate) async fn send_heartbeats(store: Weak<Store>, account_streams: Weak<AccountStreams>) {
     loop {
-        let pause = {
-            let (Some(store), Some(shelf)) = (store.upgrade(), shelf.upgrade()) else {
+        let interval = {
+            let (Some(store), Some(account_streams)) = (store.upgrade(), account_streams.upgrade()) else {
                 return;
             };
-            if let Err(error) = store.say_alive(&shelf.sessions).await {
-                let account = &*shelf.account.name;
+            if let Err(error) = store.write_heartbeat(&account_streams.sessions).await {
+                let account = &*account_streams.account.name;
                 tracing::debug!(account, "failed to store this node's MQTT heartbeat: {error}");
             }
             // A process whose heartbeat is late counts as failed.
-            store.tick()
+            store.tick_interval()
         };
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(interval).await;
     }
 }
 
@@ -50,11 +50,14 @@ impl Store {
     /// the process of a later record may not count as alive yet.
     pub(super) async fn review_due(
         self: &Arc<Self>,
-        shelf: &Arc<Shelf>,
+        account_streams: &Arc<AccountStreams>,
         index: &Index,
-        heard_since_ms: &mut u64,
+        writable_since_ms: &mut u64,
     ) -> Result<(), Error> {
-        let living = self.living(shelf, heard_since_ms).await?.map(Arc::new);
+        let living = self
+            .live_processes(account_streams, writable_since_ms)
+            .await?
+            .map(Arc::new);
         let mut due = living
             .as_ref()
             .map_or_else(Vec::new, |living| index.orphans(living));
@@ -63,10 +66,15 @@ impl Store {
         for seqs in due.chunks(CONCURRENCY) {
             let mut reviews = JoinSet::new();
             for &seq in seqs {
-                let (store, shelf, living) = (Arc::clone(self), Arc::clone(shelf), living.clone());
+                let (store, account_streams, living) =
+                    (Arc::clone(self), Arc::clone(account_streams), living.clone());
                 reviews.spawn(async move {
-                    if let Some((stored, record)) = store.session_at(&shelf.account.name, seq).await? {
-                        store.review(&shelf, &stored, record, living.as_deref()).await;
+                    if let Some((stored, record)) =
+                        store.session_at(&account_streams.account.name, seq).await?
+                    {
+                        store
+                            .review(&account_streams, &stored, record, living.as_deref())
+                            .await;
                     }
                     Ok(())
                 });
@@ -77,8 +85,8 @@ impl Store {
     }
 
     /// Writes this process's heartbeat. Until the first one, its clients count as disconnected.
-    pub(crate) async fn say_alive(&self, sessions: &StreamRef) -> Result<(), Error> {
-        let subject = format!("{NODES}{:016x}", self.start);
+    pub(crate) async fn write_heartbeat(&self, sessions: &StreamRef) -> Result<(), Error> {
+        let subject = format!("{HEARTBEAT_PREFIX}{:016x}", self.process_id);
         let alive = (&b""[..], &b""[..]);
         self.publish(sessions, subject.as_bytes(), alive, Conditions::default())
             .await
@@ -87,34 +95,40 @@ impl Store {
 
     /// Returns the processes with a recent heartbeat, and deletes the heartbeats of the others. `None` if heartbeats cannot be
     /// written, in which case a missing one does not imply a failure.
-    async fn living(&self, shelf: &Shelf, heard_since_ms: &mut u64) -> Result<Option<HashSet<u64>>, Error> {
-        let account = &*shelf.account.name;
-        let is_heard = self.say_alive(&shelf.sessions).await.is_ok();
-        if !is_heard || *heard_since_ms == 0 {
-            *heard_since_ms = now_ms();
+    async fn live_processes(
+        &self,
+        account_streams: &AccountStreams,
+        writable_since_ms: &mut u64,
+    ) -> Result<Option<HashSet<u64>>, Error> {
+        let account = &*account_streams.account.name;
+        let is_writable = self.write_heartbeat(&account_streams.sessions).await.is_ok();
+        if !is_writable || *writable_since_ms == 0 {
+            *writable_since_ms = now_ms();
         }
-        if !is_heard {
+        if !is_writable {
             return Ok(None);
         }
-        let heard_since_ns = *heard_since_ms * 1_000_000;
-        let said = self.last_of_each(account, &format!("{NODES}*")).await?;
+        let writable_since_ns = *writable_since_ms * 1_000_000;
+        let heartbeats = self
+            .session_rows(account, &format!("{HEARTBEAT_PREFIX}*"))
+            .await?;
         // Heartbeats are a third of the grace period apart, so a process may have outlived its last one by that much.
         let grace_ms = self.grace_ms.load(Ordering::Relaxed) / 3 * 4;
         let since_ns = now_ms().saturating_sub(grace_ms) * 1_000_000;
-        let mut living = HashSet::from([self.start]);
-        for stored in said {
-            let name = stored.subject.get(NODES.len()..).unwrap_or_default();
+        let mut living = HashSet::from([self.process_id]);
+        for stored in heartbeats {
+            let name = stored.subject.get(HEARTBEAT_PREFIX.len()..).unwrap_or_default();
             let start = std::str::from_utf8(name)
                 .ok()
                 .and_then(|name| u64::from_str_radix(name, 16).ok());
-            if stored.timestamp_ns.max(heard_since_ns) >= since_ns {
+            if stored.timestamp_ns.max(writable_since_ns) >= since_ns {
                 living.extend(start);
             } else {
-                shelf
+                account_streams
                     .last_heartbeats
                     .lock()
                     .extend(start.map(|start| (start, stored.timestamp_ns)));
-                self.forget(account, stored.seq).await;
+                self.delete_session_row(account, stored.seq).await;
             }
         }
         Ok(Some(living))
@@ -124,60 +138,72 @@ impl Store {
     /// [`Store::live_processes`].
     async fn review(
         self: &Arc<Self>,
-        shelf: &Arc<Shelf>,
+        account_streams: &Arc<AccountStreams>,
         stored: &StoredMessage,
         mut record: Record,
         living: Option<&HashSet<u64>>,
     ) {
-        if record.attached != 0 && living.is_none_or(|living| living.contains(&record.attached)) {
+        if record.attached_process != 0
+            && living.is_none_or(|living| living.contains(&record.attached_process))
+        {
             return;
         }
-        let is_orphan = record.attached != 0;
+        let is_orphan = record.attached_process != 0;
         let original = record.will.is_some().then(|| record.clone());
         if is_orphan && record.conn != 0 {
             // Its node may only be paused, and the next connection will no longer find this one in the record.
-            let (fence, store, shelf) = (
-                Fence::of(self, (record.attached, record.conn)),
+            let (fence, store, account_streams) = (
+                Fence::of(self, (record.attached_process, record.conn)),
                 Arc::clone(self),
-                Arc::clone(shelf),
+                Arc::clone(account_streams),
             );
             self.runtime
-                .spawn(async move { fence.raise(&store, &shelf).await });
+                .spawn(async move { fence.raise(&store, &account_streams).await });
         }
         if is_orphan {
-            (record.attached, record.detached_ms) = (0, now_ms());
+            (record.attached_process, record.detached_ms) = (0, now_ms());
         }
-        let away_ms = now_ms().saturating_sub(record.detached_ms);
-        let is_over = record.expiry_s != u32::MAX && away_ms >= u64::from(record.expiry_s) * 1_000;
+        let offline_ms = now_ms().saturating_sub(record.detached_ms);
+        let is_expired = record.expiry_s != u32::MAX && offline_ms >= u64::from(record.expiry_s) * 1_000;
         // While writes fail, expired sessions can still be deleted.
-        if living.is_none() && !is_over {
+        if living.is_none() && !is_expired {
             return;
         }
-        let is_due = |will: &Will| is_over || away_ms >= u64::from(will.delay_s) * 1_000;
+        let is_due = |will: &Will| is_expired || offline_ms >= u64::from(will.delay_s) * 1_000;
         let has_due_will = record.will.take_if(|will| is_due(will)).is_some();
-        if !is_orphan && !is_over && !has_due_will {
+        if !is_orphan && !is_expired && !has_due_will {
             return;
         }
         let Some(original) = original else {
-            return self.conclude(shelf, stored, &record, is_over).await;
+            return self
+                .finish_review(account_streams, stored, &record, is_expired)
+                .await;
         };
         if !has_due_will {
             // The new record no longer shows when its node failed.
-            match self.seq_to_replace(shelf, stored, &original).await {
+            match self.seq_to_replace(account_streams, stored, &original).await {
                 Ok(Some(_)) => {}
                 Ok(None) => record.will = None,
                 Err(_) => return,
             }
-            return self.conclude(shelf, stored, &record, is_over).await;
+            return self
+                .finish_review(account_streams, stored, &record, is_expired)
+                .await;
         }
-        let key = (shelf.sessions.id(), stored.seq);
+        let key = (account_streams.sessions.id(), stored.seq);
         let mut wills = self.wills.lock();
         if wills.len() < MAX_WILLS && wills.insert(key) {
             // Publish in a separate task, so that an unavailable destination does not hold up other sessions.
-            let (store, shelf, stored) = (Arc::clone(self), Arc::clone(shelf), stored.clone());
+            let (store, account_streams, stored) =
+                (Arc::clone(self), Arc::clone(account_streams), stored.clone());
             self.runtime.spawn(async move {
-                if store.announce_stored(&shelf, &stored, &original).await {
-                    store.conclude(&shelf, &stored, &record, is_over).await;
+                if store
+                    .publish_stored_will(&account_streams, &stored, &original)
+                    .await
+                {
+                    store
+                        .finish_review(&account_streams, &stored, &record, is_expired)
+                        .await;
                 }
                 store.wills.lock().remove(&key);
             });
@@ -185,13 +211,22 @@ impl Store {
     }
 
     /// Deletes a reviewed session if it has expired, and otherwise updates its record.
-    async fn conclude(&self, shelf: &Shelf, stored: &StoredMessage, record: &Record, is_over: bool) {
-        let account = &*shelf.account.name;
-        if is_over {
+    async fn finish_review(
+        &self,
+        account_streams: &AccountStreams,
+        stored: &StoredMessage,
+        record: &Record,
+        is_expired: bool,
+    ) {
+        let account = &*account_streams.account.name;
+        if is_expired {
             self.expired.fetch_add(1, Ordering::Relaxed);
-            return self.forget(account, stored.seq).await;
+            return self.delete_session_row(account, stored.seq).await;
         }
-        if let Err(error) = self.rewrite(shelf, (&stored.subject, stored.seq), record).await {
+        if let Err(error) = self
+            .rewrite(account_streams, (&stored.subject, stored.seq), record)
+            .await
+        {
             tracing::debug!(account, "failed to update a session record: {error}");
         }
     }
@@ -199,7 +234,7 @@ impl Store {
     /// Overwrites a session's record, unless it has changed since it was read.
     pub async fn rewrite(
         &self,
-        shelf: &Shelf,
+        account_streams: &AccountStreams,
         (subject, seq): (&[u8], u64),
         record: &Record,
     ) -> Result<u64, Error> {
@@ -208,22 +243,33 @@ impl Store {
             ..Conditions::default()
         };
         Ok(self
-            .publish(&shelf.sessions, subject, (b"", &record.encode()), conditions)
+            .publish(
+                &account_streams.sessions,
+                subject,
+                (b"", &record.encode()),
+                conditions,
+            )
             .await?
             .seq)
     }
 
     /// Reviews one session after a delay, when its will or expiry is due.
-    pub async fn review_after(self: Arc<Self>, shelf: Arc<Shelf>, subject: Vec<u8>, after: Duration) {
+    pub async fn review_after(
+        self: Arc<Self>,
+        account_streams: Arc<AccountStreams>,
+        subject: Vec<u8>,
+        after: Duration,
+    ) {
         tokio::time::sleep(after).await;
         let filter = String::from_utf8_lossy(&subject);
-        let found = self.last_of_each(&shelf.account.name, &filter).await;
+        let found = self.session_rows(&account_streams.account.name, &filter).await;
         for stored in found.unwrap_or_default() {
             let Some(record) = Record::decode(&stored.payload) else {
                 continue;
             };
-            if record.attached == 0 {
-                self.review(&shelf, &stored, record, Some(&HashSet::new())).await;
+            if record.attached_process == 0 {
+                self.review(&account_streams, &stored, record, Some(&HashSet::new()))
+                    .await;
             }
         }
     }

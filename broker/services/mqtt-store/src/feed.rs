@@ -8,55 +8,55 @@ use mainstem_streams::error::Error;
 
 use crate::Connections;
 use crate::message::Message;
-use crate::store::{MESSAGES, Shelf, Store};
+use crate::store::{AccountStreams, MESSAGES, Store};
 
 /// Maximum number of messages sent to the workers at once.
-const BATCH: usize = 1_024;
+const MAX_BATCH_MESSAGES: usize = 1_024;
 
 /// Delay before reopening the stream when its replica is unavailable.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Reads the stream until the store is dropped or the stream is deleted.
-pub(crate) async fn run(store: Weak<Store>, shelf: Arc<Shelf>, mut from: u64) {
-    let account = shelf.account.name.clone();
+pub(crate) async fn run(store: Weak<Store>, account_streams: Arc<AccountStreams>, mut from: u64) {
+    let account = account_streams.account.name.clone();
     loop {
         let Some(strong) = store.upgrade() else { return };
         let node = Arc::clone(&strong.node);
         let connections = strong.tickets.connections;
-        let growing = MESSAGES.schema().watch(&strong.streams, &account, from);
+        let tail = MESSAGES.schema().watch(&strong.streams, &account, from);
         drop(strong);
-        if let Err(Error::StreamNotFound) = growing {
+        if let Err(Error::StreamNotFound) = tail {
             // The stream was deleted. The next client to connect creates it again.
             if let Some(store) = store.upgrade() {
-                store.forget_shelf(&account);
+                store.invalidate_account_streams(&account);
             }
             return;
         }
         // Reset the workers' positions, since this stream may have replaced a longer one.
-        hand_to_all(&node, connections, &shelf, Arc::default(), from).await;
-        if let Ok(mut growing) = growing {
-            while let Ok(stored) = growing.next(BATCH).await {
-                from = growing.position();
+        broadcast(&node, connections, &account_streams, Arc::default(), from).await;
+        if let Ok(mut tail) = tail {
+            while let Ok(stored) = tail.next(MAX_BATCH_MESSAGES).await {
+                from = tail.position();
                 let messages = stored
                     .iter()
                     .map(|stored| Message::new(stored, MESSAGES.prefix, false));
                 let messages: Arc<[Arc<Message>]> = messages.map(Arc::new).collect();
-                hand_to_all(&node, connections, &shelf, messages, from).await;
+                broadcast(&node, connections, &account_streams, messages, from).await;
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Offers messages to all workers, and waits until each has handled them.
-async fn hand_to_all(
+async fn broadcast(
     node: &Node,
     connections: &'static dyn Connections,
-    shelf: &Shelf,
+    account_streams: &AccountStreams,
     messages: Arc<[Arc<Message>]>,
     next: u64,
 ) {
-    let account = shelf.account.id;
-    let hand = move |_: &_| connections.hand_out(account, &messages, next);
-    node.ask_all(hand).await;
+    let account = account_streams.account.id;
+    let deliver = move |_: &_| connections.hand_out(account, &messages, next);
+    node.query_workers(deliver).await;
 }

@@ -9,7 +9,7 @@ use mainstem_routing::is_transient;
 use mainstem_streams::Error;
 use mainstem_streams::command::Conditions;
 
-use crate::store::{Shelf, Store};
+use crate::store::{AccountStreams, Store};
 
 pub(crate) const PREFIX: &str = "$MQTT.rmsgs.$MQTT.fence.";
 pub(crate) const LIFETIME: Duration = Duration::from_secs(3_600);
@@ -36,13 +36,13 @@ impl Fence {
         }
     }
 
-    pub(crate) async fn raise(self, store: &Store, shelf: &Shelf) -> Result<(), Error> {
-        let Some(subject) = self.0.filter(|_| store.streams.try_level_5().is_some()) else {
+    pub(crate) async fn raise(self, store: &Store, account_streams: &AccountStreams) -> Result<(), Error> {
+        let Some(subject) = self.0.filter(|_| store.streams.try_format_5().is_some()) else {
             return Ok(());
         };
         match store
             .publish(
-                &shelf.retained,
+                &account_streams.retained,
                 subject.as_bytes(),
                 (b"", b""),
                 Conditions::default(),

@@ -14,13 +14,13 @@ use mainstem_streams::{Error, GetMessage, StoredMessage};
 use wire_mqtt::QoS;
 
 use crate::journal;
-use crate::message::{OF_RETAINED, OF_SHARED, now_ms};
+use crate::message::{RETAINED_FLAG, SHARED_FLAG, now_ms};
 use crate::needs::{Need, Needs};
 use crate::record::Record;
 use crate::store::{MESSAGES, SESSIONS, Store};
 
 /// Number of rows checked for removal at once.
-const STEP: usize = 1_024;
+const REMOVAL_BATCH_SIZE: usize = 1_024;
 /// An index that cannot be checked for removals is rebuilt after this time per row, which bounds its share of the CPU.
 const LIFETIME_PER_ROW: Duration = Duration::from_millis(1);
 
@@ -69,7 +69,7 @@ impl Index {
     pub(super) async fn refresh(&mut self, store: &Store, account: &str) -> Result<(), Error> {
         let (streams, table) = (&store.streams, store.table(account, &SESSIONS));
         let stream = streams.find(account, SESSIONS.name)?.id();
-        let sees_removals = streams.has_replica(account, SESSIONS.name) || streams.load_level() >= 5;
+        let sees_removals = streams.has_replica(account, SESSIONS.name) || streams.load_format_version() >= 5;
         let lifetime = match sees_removals && !self.has_gaps {
             true => Duration::MAX,
             false => LIFETIME_PER_ROW.mul_f64(self.rows.len() as f64),
@@ -116,11 +116,11 @@ impl Index {
                     row.seq,
                     [0_u8, 1].map(|half| self.by_key.hasher().hash_one((half, &row.subject))),
                 );
-                let whole = journal::resolve(table, row).await?;
-                self.insert(seq, key, whole.and_then(|row| Record::decode(&row.payload)));
+                let resolved = journal::resolve(table, row).await?;
+                self.insert(seq, key, resolved.and_then(|row| Record::decode(&row.payload)));
             }
             (self.position, is_fresh) = (page.next, false);
-            if !page.is_cut {
+            if !page.has_more {
                 return Ok(());
             }
             tokio::task::yield_now().await;
@@ -131,7 +131,7 @@ impl Index {
     /// index, checks the due ones and then the newest. Returns whether it dropped any.
     async fn drop_removed(&mut self, store: &Store, account: &str) -> Result<bool, Error> {
         let (before, mut below) = (self.rows.len(), self.position);
-        let mut seqs: Vec<u64> = self.due(now_ms()).take(STEP).collect();
+        let mut seqs: Vec<u64> = self.due(now_ms()).take(REMOVAL_BATCH_SIZE).collect();
         loop {
             let (removed, count) = store.removed_sessions(account, &seqs, self.position).await?;
             removed.into_iter().for_each(|seq| self.remove(seq));
@@ -143,7 +143,7 @@ impl Index {
                 .rows
                 .range(..below)
                 .rev()
-                .take(STEP)
+                .take(REMOVAL_BATCH_SIZE)
                 .map(|(seq, _)| *seq)
                 .collect();
             let Some(&oldest) = seqs.last() else { break };
@@ -161,12 +161,12 @@ impl Index {
         let row = self.rows.entry(seq).or_default();
         row.key = key;
         let Some(record) = record else { return };
-        (row.process, row.due_ms) = (record.attached, due_ms(&record));
+        (row.process, row.due_ms) = (record.attached_process, due_ms(&record));
         match row.process {
             0 => self.deadlines.insert((row.due_ms, seq)),
             process => self.attached.insert((process, seq)),
         };
-        row.needs = Need::of_session(&record).as_slice().into();
+        row.needs = Need::for_session(&record).as_slice().into();
         self.needs.insert(seq, &row.needs);
         let shared = record.subscriptions.into_iter().filter(|(filter, options)| {
             options.qos != QoS::AtMostOnce
@@ -175,20 +175,20 @@ impl Index {
                     .is_some_and(|subjects| subjects.group.is_some())
         });
         row.groups = shared
-            .map(|(filter, options)| (filter, options.is_below))
+            .map(|(filter, options)| (filter, options.excludes_parent))
             .collect();
         self.members.extend(
             row.groups
                 .iter()
-                .map(|(filter, is_below)| (filter.clone(), *is_below, seq)),
+                .map(|(filter, excludes_parent)| (filter.clone(), *excludes_parent, seq)),
         );
-        let open = record
-            .open
+        let unacked = record
+            .in_flight
             .iter()
-            .filter(|open| !open.is_released && open.seq & OF_RETAINED == 0);
-        let open: Vec<u64> = open.map(|open| open.seq & !OF_SHARED).collect();
-        if !open.is_empty() {
-            self.deliveries.insert(seq, open);
+            .filter(|unacked| !unacked.is_released && unacked.seq & RETAINED_FLAG == 0);
+        let unacked: Vec<u64> = unacked.map(|unacked| unacked.seq & !SHARED_FLAG).collect();
+        if !unacked.is_empty() {
+            self.deliveries.insert(seq, unacked);
         }
         self.version += 1;
     }
@@ -201,8 +201,8 @@ impl Index {
         self.version += u64::from(was_session);
         self.needs.remove(seq, &row.needs);
         self.deliveries.remove(&seq);
-        for (filter, is_below) in row.groups {
-            self.members.remove(&(filter, is_below, seq));
+        for (filter, excludes_parent) in row.groups {
+            self.members.remove(&(filter, excludes_parent, seq));
         }
     }
 
@@ -213,14 +213,14 @@ impl Index {
         account: &str,
         end: u64,
     ) -> Result<(), Error> {
-        for (owner, open) in &mut self.deliveries {
+        for (owner, unacked) in &mut self.deliveries {
             let mut floors = HashMap::new();
-            open.sort_unstable();
-            let count = open.partition_point(|seq| *seq < end);
-            for &seq in &open[..count] {
+            unacked.sort_unstable();
+            let count = unacked.partition_point(|seq| *seq < end);
+            for &seq in &unacked[..count] {
                 match store
                     .streams
-                    .get_message_here(account, MESSAGES.name, &GetMessage::Seq(seq))
+                    .get_message_local(account, MESSAGES.name, &GetMessage::Seq(seq))
                     .await
                 {
                     Ok(message) => {
@@ -231,7 +231,7 @@ impl Index {
                 }
                 tokio::task::coop::consume_budget().await;
             }
-            open.drain(..count);
+            unacked.drain(..count);
             let needs: Vec<_> = floors
                 .iter()
                 .map(|(subject, seq)| {
@@ -243,7 +243,7 @@ impl Index {
                 row.needs = [&row.needs[..], &needs[..]].concat().into();
             }
         }
-        self.deliveries.retain(|_, open| !open.is_empty());
+        self.deliveries.retain(|_, unacked| !unacked.is_empty());
         Ok(())
     }
 
@@ -259,7 +259,7 @@ impl Index {
 
     /// Whether the row is an offline session that can have a backlog. A due one is excluded: rewriting its row while its will is
     /// being published would publish the will again.
-    pub(super) fn may_shorten(&self, seq: u64) -> bool {
+    pub(super) fn has_limitable_backlog(&self, seq: u64) -> bool {
         self.rows
             .get(&seq)
             .is_some_and(|row| row.process == 0 && !row.needs.is_empty() && row.due_ms > now_ms())
@@ -287,11 +287,11 @@ impl Index {
 
     /// `None` if a shared subscription has no members; otherwise whether all of them exclude the `a` of `a/#`.
     pub(crate) fn members(&self, filter: &str) -> Option<bool> {
-        let (found, is_below, _) = self
+        let (found, excludes_parent, _) = self
             .members
             .range((Box::<str>::from(filter), false, 0_u64)..)
             .next()?;
-        (&**found == filter).then_some(*is_below)
+        (&**found == filter).then_some(*excludes_parent)
     }
 }
 
@@ -317,7 +317,7 @@ impl Store {
         let table = self.table(account, &SESSIONS);
         let row = match self
             .streams
-            .get_message_here(account, SESSIONS.name, &GetMessage::Seq(seq))
+            .get_message_local(account, SESSIONS.name, &GetMessage::Seq(seq))
             .await
         {
             Ok(row) => Some(row),
@@ -326,7 +326,7 @@ impl Store {
             Err(_) => table
                 .read(&Query {
                     from: seq,
-                    most: 1,
+                    limit: 1,
                     ..Query::default()
                 })
                 .await?
@@ -345,13 +345,13 @@ mod tests {
     use crate::subscription::Options;
 
     #[test]
-    fn a_row_counts_until_it_is_replaced_or_removed() {
+    fn a_row_is_indexed_until_it_is_replaced_or_removed() {
         let options = Options {
             qos: QoS::AtLeastOnce,
             ..Options::default()
         };
         let session = |attached, cursor| Record {
-            attached,
+            attached_process: attached,
             cursor,
             expiry_s: 2,
             subscriptions: vec![("a".into(), options), ("$share/g/b".into(), options)],
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_change_nothing() {
+    fn heartbeats_do_not_change_the_version() {
         let mut index = Index::default();
         (1..4).for_each(|seq| index.insert(seq, [1, 1], None));
         assert_eq!((index.version, index.rows.len()), (0, 1));

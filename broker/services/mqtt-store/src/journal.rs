@@ -133,7 +133,7 @@ impl Journal {
 }
 
 /// Handles the outcome of the write in flight. Returns false if that write was not a segment.
-pub fn written(slot: &mut Option<Box<Journal>>, result: &Result<u64, Error>) -> bool {
+pub fn on_written(slot: &mut Option<Box<Journal>>, result: &Result<u64, Error>) -> bool {
     let Some(journal) = slot.as_mut().filter(|journal| journal.is_writing) else {
         return false;
     };
@@ -258,7 +258,7 @@ async fn read_chain(
         let page = sessions
             .read(&Query {
                 from: link.seq,
-                most: 1,
+                limit: 1,
                 is_fresh,
                 ..Query::default()
             })

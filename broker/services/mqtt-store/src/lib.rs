@@ -7,6 +7,7 @@
 pub mod admin;
 mod backlog_limit;
 pub mod claims;
+mod cleanup;
 mod expiry;
 mod feed;
 pub mod fence;
@@ -28,7 +29,6 @@ pub mod store;
 pub mod subscription;
 mod tables;
 pub mod takeover;
-mod tidy;
 pub mod will;
 mod wills;
 
@@ -37,7 +37,7 @@ use std::sync::Arc;
 use mainstem_core::account::AccountId;
 
 use crate::message::Message;
-use crate::outcomes::Told;
+use crate::outcomes::TicketOutcome;
 
 /// The frontend's live connections. Each method is called on a worker, and concerns only that worker's connections.
 pub trait Connections: Sync {
@@ -45,7 +45,7 @@ pub trait Connections: Sync {
     fn hand_out(&self, account: AccountId, messages: &[Arc<Message>], next: u64);
 
     /// Reports the outcomes of the connections' writes.
-    fn told(&self, told: &[Told]);
+    fn on_outcomes(&self, outcomes: &[TicketOutcome]);
 
     /// Closes a connection whose session another connection is taking over.
     fn hand_over(&self, conn: u64);

@@ -10,42 +10,48 @@ use tokio::time::Instant;
 use wire_mqtt::QoS;
 
 use crate::journal;
-use crate::message::{Message, OF_RETAINED, OF_SHARED};
-use crate::record::{Open, Record};
-use crate::remote::{Question, index_of};
-use crate::store::{Kept, Known, MESSAGES, RETAINED, SESSIONS, Shelf, Store, session_subject};
+use crate::message::{Message, RETAINED_FLAG, SHARED_FLAG};
+use crate::record::{InFlightDelivery, Record};
+use crate::remote::{MqttPeerRequest, index_of};
+use crate::store::{
+    AccountStreams, InternalStream, MESSAGES, RETAINED, SESSIONS, Store, StoredSession, session_subject,
+};
 
 /// Time limit and poll interval for waiting on the final writes of a client's previous connection.
-const PATIENCE: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(2);
+const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Store {
-    fn is_parting(&self, shelf: &Shelf, client_id: &str) -> bool {
-        let key = (shelf.sessions.id(), session_subject(client_id));
-        self.parting().contains_key(&key)
+    fn is_departing(&self, account_streams: &AccountStreams, client_id: &str) -> bool {
+        let key = (account_streams.sessions.id(), session_subject(client_id));
+        self.departing().contains_key(&key)
     }
 
     /// Loads a client's stored session and its unacknowledged messages.
-    pub(crate) async fn known(&self, shelf: &Shelf, client_id: &str) -> Result<Option<Known>, Error> {
-        let account = &*shelf.account.name;
+    pub(crate) async fn load_session(
+        &self,
+        account_streams: &AccountStreams,
+        client_id: &str,
+    ) -> Result<Option<StoredSession>, Error> {
+        let account = &*account_streams.account.name;
         let subject = session_subject(client_id);
-        let until = Instant::now() + PATIENCE;
-        while self.is_parting(shelf, client_id) && Instant::now() < until {
-            tokio::time::sleep(PAUSE).await;
+        let deadline = Instant::now() + DEPARTURE_TIMEOUT;
+        while self.is_departing(account_streams, client_id) && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         // Wait for this node's pending writes of the session.
-        self.streams.settle(account, SESSIONS.name).await;
+        self.streams.await_prior_publishes(account, SESSIONS.name).await;
         let filter = String::from_utf8_lossy(&subject);
         let Some(stored) = journal::get(self.table(account, &SESSIONS), &filter).await? else {
             return Ok(None);
         };
         let Some(record) = Record::decode(&stored.payload) else {
             // A newer version wrote the record, so the client gets a clean session.
-            self.forget(account, stored.seq).await;
+            self.delete_session_row(account, stored.seq).await;
             return Ok(None);
         };
-        let mut open = Vec::new();
-        for delivery in &record.open {
+        let mut redeliveries = Vec::new();
+        for delivery in &record.in_flight {
             // After PUBREC, only the packet ID is needed.
             let message = match delivery.is_released {
                 true => None,
@@ -62,8 +68,8 @@ impl Store {
             let message = message.or_else(copy).filter(|message| !message.is_expired());
             // Without a PUBREL, the client would take the next message with this packet ID for a duplicate.
             if message.is_some() || delivery.qos == QoS::ExactlyOnce {
-                open.push((
-                    Open {
+                redeliveries.push((
+                    InFlightDelivery {
                         is_released: message.is_none(),
                         ..*delivery
                     },
@@ -71,29 +77,29 @@ impl Store {
                 ));
             }
         }
-        Ok(Some(Known {
+        Ok(Some(StoredSession {
             record,
             seq: stored.seq,
-            open,
+            redeliveries,
         }))
     }
 
     pub async fn message(&self, account: &str, seq: u64) -> Result<Option<Message>, Error> {
-        let is_retained = seq & OF_RETAINED != 0;
-        let kept = if is_retained { &RETAINED } else { &MESSAGES };
+        let is_retained = seq & RETAINED_FLAG != 0;
+        let stream = if is_retained { &RETAINED } else { &MESSAGES };
         // A missing message may not have reached this replica yet, since the session's record is in another group. Retry with a
         // fresh read.
         for is_fresh in [false, true] {
-            let look = Query {
-                from: seq & !(OF_RETAINED | OF_SHARED),
-                most: 1,
+            let query = Query {
+                from: seq & !(RETAINED_FLAG | SHARED_FLAG),
+                limit: 1,
                 is_fresh,
                 ..Query::default()
             };
-            let found = self.table(account, kept).read(&look).await?;
-            let stored = found.messages.first().filter(|stored| stored.seq == look.from);
+            let found = self.table(account, stream).read(&query).await?;
+            let stored = found.messages.first().filter(|stored| stored.seq == query.from);
             if let Some(stored) = stored {
-                let mut message = Message::new(stored, kept.prefix, is_retained);
+                let mut message = Message::new(stored, stream.prefix, is_retained);
                 message.seq = seq;
                 return Ok(Some(message));
             }
@@ -105,53 +111,56 @@ impl Store {
     /// `previous_page` if given.
     pub async fn retained(
         &self,
-        shelf: &Shelf,
+        account_streams: &AccountStreams,
         filters: &[Vec<u8>],
-        so_far: Option<&Page>,
+        previous_page: Option<&Page>,
     ) -> Result<(Vec<Message>, Page), Error> {
-        let account = &*shelf.account.name;
-        if so_far.is_none() {
+        let account = &*account_streams.account.name;
+        if previous_page.is_none() {
             // Include the QoS 0 retained messages that this node has already submitted.
-            self.streams.settle(account, RETAINED.name).await;
+            self.streams.await_prior_publishes(account, RETAINED.name).await;
         }
-        let look = Query {
+        let query = Query {
             mode: Mode::Last,
             subjects: subjects(&RETAINED, filters),
-            from: so_far.map_or(0, |piece| piece.next),
-            up_to: so_far.map_or(0, |piece| piece.last_seq),
+            from: previous_page.map_or(0, |page| page.next),
+            up_to: previous_page.map_or(0, |page| page.last_seq),
             is_fresh: true,
             ..Query::default()
         };
-        let mut piece = self.table(account, &RETAINED).read(&look).await?;
-        if look.up_to > 0 {
-            piece.last_seq = look.up_to;
+        let mut page = self.table(account, &RETAINED).read(&query).await?;
+        if query.up_to > 0 {
+            page.last_seq = query.up_to;
         }
-        let messages = std::mem::take(&mut piece.messages);
+        let messages = std::mem::take(&mut page.messages);
         let messages = messages.iter().filter(|stored| !stored.payload.is_empty());
         let messages = messages.map(|stored| Message::new(stored, RETAINED.prefix, true));
         let mut found: Vec<Message> = messages.filter(|message| !message.is_expired()).collect();
         found.sort_by(|one, other| one.topic.cmp(&other.topic));
-        Ok((found, piece))
+        Ok((found, page))
     }
 
     /// Reads up to `max` matching messages from sequence `from` on. Also returns the sequence to continue at.
     pub async fn messages(
         &self,
-        shelf: &Shelf,
+        account_streams: &AccountStreams,
         filters: &[Vec<u8>],
         from: u64,
-        most: usize,
+        max: usize,
     ) -> Result<(Vec<Message>, u64), Error> {
-        let look = Query {
+        let query = Query {
             subjects: subjects(&MESSAGES, filters),
             from,
-            most,
+            limit: max,
             ..Query::default()
         };
-        let piece = self.table(&shelf.account.name, &MESSAGES).read(&look).await?;
-        let found = piece.messages.iter();
+        let page = self
+            .table(&account_streams.account.name, &MESSAGES)
+            .read(&query)
+            .await?;
+        let found = page.messages.iter();
         let found = found.map(|stored| Message::new(stored, MESSAGES.prefix, false));
-        Ok((found.collect(), piece.next))
+        Ok((found.collect(), page.next))
     }
 
     /// Scans the whole session stream: records, and empty rows such as heartbeats.
@@ -170,7 +179,7 @@ impl Store {
     }
 
     /// Reads the session stream's rows that match `filter`. If a subject appears twice, the later row is the current one.
-    pub(crate) async fn last_of_each(
+    pub(crate) async fn session_rows(
         &self,
         account: &str,
         filter: &str,
@@ -179,36 +188,36 @@ impl Store {
     }
 
     /// Deletes a row of the session stream by sequence, so that a newer record is unaffected.
-    pub(crate) async fn forget(&self, account: &str, seq: u64) {
+    pub(crate) async fn delete_session_row(&self, account: &str, seq: u64) {
         self.remove(account, &SESSIONS, seq).await;
     }
 
     /// Deletes a message from one of the frontend's streams. A failure is only logged.
-    pub async fn remove(&self, account: &str, kept: &Kept, seq: u64) {
-        if let Err(error) = self.try_remove(account, kept, seq).await {
+    pub async fn remove(&self, account: &str, stream: &InternalStream, seq: u64) {
+        if let Err(error) = self.try_remove(account, stream, seq).await {
             tracing::debug!(
                 account,
                 seq,
                 "failed to delete a message from {}: {error}",
-                kept.name
+                stream.name
             );
         }
     }
 
-    pub async fn try_remove(&self, account: &str, kept: &Kept, seq: u64) -> Result<(), Error> {
-        let question = Question::Remove {
+    pub async fn try_remove(&self, account: &str, stream: &InternalStream, seq: u64) -> Result<(), Error> {
+        let request = MqttPeerRequest::Remove {
             account: account.into(),
-            kept: index_of(kept.name),
+            stream_index: index_of(stream.name),
             seq,
         };
-        match self.streams.has_replica(account, kept.name) {
-            true => self.table(account, kept).remove(seq).await.map(drop),
-            false => self.ask(account, kept, &question).await.map(drop),
+        match self.streams.has_replica(account, stream.name) {
+            true => self.table(account, stream).remove(seq).await.map(drop),
+            false => self.request_leader(account, stream, &request).await.map(drop),
         }
     }
 }
 
-fn subjects(kept: &Kept, filters: &[Vec<u8>]) -> Vec<Box<str>> {
-    let subject = |filter: &Vec<u8>| format!("{}{}", kept.prefix, String::from_utf8_lossy(filter)).into();
+fn subjects(stream: &InternalStream, filters: &[Vec<u8>]) -> Vec<Box<str>> {
+    let subject = |filter: &Vec<u8>| format!("{}{}", stream.prefix, String::from_utf8_lossy(filter)).into();
     filters.iter().map(subject).collect()
 }

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mainstem_streams::{Error, Place};
+use mainstem_streams::{Error, LeaderLocation};
 use tokio::task::JoinSet;
 
 use crate::index::Index;
 use crate::retention::Retention;
-use crate::store::{MESSAGES, SESSIONS, Shelf, Store};
+use crate::store::{AccountStreams, MESSAGES, SESSIONS, Store};
 
 const FIRST_TICK: Duration = Duration::from_secs(1);
 const MAX_TICK: Duration = Duration::from_secs(5);
@@ -24,26 +24,29 @@ struct Maintenance {
     retention: Retention,
     empty_groups: HashSet<Box<str>>,
     /// Unix time in milliseconds since which this leader has been able to write heartbeats. 0 if this node was not the leader.
-    heard_since_ms: u64,
+    writable_since_ms: u64,
 }
 
 /// Runs until the account's streams are reopened or the store is dropped.
-pub(super) async fn run(store: Weak<Store>, shelf: Weak<Shelf>) {
-    let (mut maintenance, mut pause) = (Maintenance::default(), FIRST_TICK);
+pub(super) async fn run(store: Weak<Store>, account_streams: Weak<AccountStreams>) {
+    let (mut maintenance, mut delay) = (Maintenance::default(), FIRST_TICK);
     loop {
-        tokio::time::sleep(pause).await;
-        let (Some(store), Some(shelf)) = (store.upgrade(), shelf.upgrade()) else {
+        tokio::time::sleep(delay).await;
+        let (Some(store), Some(account_streams)) = (store.upgrade(), account_streams.upgrade()) else {
             return;
         };
-        let account = &*shelf.account.name;
+        let account = &*account_streams.account.name;
         if store
-            .known_shelf(account)
-            .is_none_or(|known| !Arc::ptr_eq(&known, &shelf))
+            .cached_account_streams(account)
+            .is_none_or(|current| !Arc::ptr_eq(&current, &account_streams))
         {
             return;
         }
-        log_failure(account, Box::pin(maintenance.tick(&store, &shelf)).await);
-        pause = store.tick();
+        log_failure(
+            account,
+            Box::pin(maintenance.tick(&store, &account_streams)).await,
+        );
+        delay = store.tick_interval();
     }
 }
 
@@ -64,24 +67,26 @@ pub(super) async fn join(mut tasks: JoinSet<Result<(), Error>>) -> Result<(), Er
 
 impl Store {
     /// The interval of heartbeats and maintenance. At least three fit into `mqtt.return_grace`.
-    pub(super) fn tick(&self) -> Duration {
+    pub(super) fn tick_interval(&self) -> Duration {
         MAX_TICK.min(Duration::from_millis(self.grace_ms.load(Ordering::Relaxed) / 3))
     }
 }
 
 impl Maintenance {
-    async fn tick(&mut self, store: &Arc<Store>, shelf: &Arc<Shelf>) -> Result<(), Error> {
-        let account = &*shelf.account.name;
-        let leads_sessions = store.streams.place_of(&shelf.sessions) == Place::Here;
-        let leads_messages = store.streams.place_of(&shelf.messages) == Place::Here;
+    async fn tick(&mut self, store: &Arc<Store>, account_streams: &Arc<AccountStreams>) -> Result<(), Error> {
+        let account = &*account_streams.account.name;
+        let leads_sessions =
+            store.streams.leader_location(&account_streams.sessions) == LeaderLocation::Local;
+        let leads_messages =
+            store.streams.leader_location(&account_streams.messages) == LeaderLocation::Local;
         if leads_sessions {
-            log_failure(account, self.maintain_sessions(store, shelf).await);
+            log_failure(account, self.maintain_sessions(store, account_streams).await);
         } else {
-            shelf.away.store(0, Ordering::Relaxed);
-            self.heard_since_ms = 0;
+            account_streams.offline_sessions.store(0, Ordering::Relaxed);
+            self.writable_since_ms = 0;
         }
         if leads_messages {
-            return self.maintain_messages(store, shelf).await;
+            return self.maintain_messages(store, account_streams).await;
         }
         self.retention = Retention::default();
         self.empty_groups.clear();
@@ -91,21 +96,29 @@ impl Maintenance {
         Ok(())
     }
 
-    async fn maintain_sessions(&mut self, store: &Arc<Store>, shelf: &Arc<Shelf>) -> Result<(), Error> {
-        let account = &*shelf.account.name;
+    async fn maintain_sessions(
+        &mut self,
+        store: &Arc<Store>,
+        account_streams: &Arc<AccountStreams>,
+    ) -> Result<(), Error> {
+        let account = &*account_streams.account.name;
         self.index.refresh(store, account).await?;
-        shelf
-            .away
+        account_streams
+            .offline_sessions
             .store(self.index.offline_count() as u64, Ordering::Relaxed);
         store
-            .review_due(shelf, &self.index, &mut self.heard_since_ms)
+            .review_due(account_streams, &self.index, &mut self.writable_since_ms)
             .await?;
         self.index.purge_journals(store.table(account, &SESSIONS)).await
     }
 
-    async fn maintain_messages(&mut self, store: &Arc<Store>, shelf: &Arc<Shelf>) -> Result<(), Error> {
-        let account = &*shelf.account.name;
-        let end = store.end_of(account, &MESSAGES).await?;
+    async fn maintain_messages(
+        &mut self,
+        store: &Arc<Store>,
+        account_streams: &Arc<AccountStreams>,
+    ) -> Result<(), Error> {
+        let account = &*account_streams.account.name;
+        let end = store.last_seq_of(account, &MESSAGES).await?;
         // Groups first: a delivery enters a session's record before it leaves its group.
         let groups = store.groups(account).await?;
         self.index.refresh(store, account).await?;
@@ -124,7 +137,7 @@ impl Maintenance {
             .remove_empty_groups(account, &groups, &self.index, &mut self.empty_groups)
             .await?;
         self.retention
-            .tick(store, shelf, &mut self.index, groups, end)
+            .tick(store, account_streams, &mut self.index, groups, end)
             .await
     }
 }

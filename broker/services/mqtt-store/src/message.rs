@@ -11,15 +11,15 @@ use mainstem_streams::StoredMessage;
 use wire_mqtt::QoS;
 
 /// Flag in the sequence of a retained message, which comes from a different stream.
-pub const OF_RETAINED: u64 = 1 << 63;
+pub const RETAINED_FLAG: u64 = 1 << 63;
 
 /// Flag in the sequence of a shared subscription's message, which is not ordered with the others.
-pub const OF_SHARED: u64 = 1 << 62;
+pub const SHARED_FLAG: u64 = 1 << 62;
 
 /// Whether the sequence is unflagged, so that the session's cursor in the message stream covers it.
 #[inline]
-pub fn is_of_log(seq: u64) -> bool {
-    seq & (OF_RETAINED | OF_SHARED) == 0
+pub fn is_cursor_seq(seq: u64) -> bool {
+    seq & (RETAINED_FLAG | SHARED_FLAG) == 0
 }
 
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl Message {
         set_topic(subject, &mut topic);
         let expires = |seconds: u32| stored.timestamp_ns / 1_000_000 + u64::from(seconds) * 1_000;
         Self {
-            seq: stored.seq | if is_retained { OF_RETAINED } else { 0 },
+            seq: stored.seq | if is_retained { RETAINED_FLAG } else { 0 },
             subject: subject.into(),
             topic: topic.into(),
             qos: decoded.envelope.qos,

@@ -10,7 +10,7 @@ use mainstem_core::subject;
 use wire_mqtt::QoS;
 
 use crate::claims;
-use crate::message::{OF_SHARED, is_of_log};
+use crate::message::{SHARED_FLAG, is_cursor_seq};
 use crate::record::Record;
 use crate::subscription::Subjects;
 
@@ -71,14 +71,16 @@ impl Need {
         }
     }
 
-    pub(super) fn of_session(record: &Record) -> Vec<Self> {
-        let open = || record.open.iter().map(|open| open.seq);
-        let floor = open().filter(|seq| is_of_log(*seq)).fold(record.cursor, u64::min);
+    pub(super) fn for_session(record: &Record) -> Vec<Self> {
+        let in_flight = || record.in_flight.iter().map(|in_flight| in_flight.seq);
+        let floor = in_flight()
+            .filter(|seq| is_cursor_seq(*seq))
+            .fold(record.cursor, u64::min);
         // The oldest shared delivery that has passed from its group to this session.
-        let shared_floor = open()
-            .filter(|seq| seq & OF_SHARED != 0)
+        let shared_floor = in_flight()
+            .filter(|seq| seq & SHARED_FLAG != 0)
             .min()
-            .map(|seq| seq & !OF_SHARED);
+            .map(|seq| seq & !SHARED_FLAG);
         let mut needs =
             Vec::from_iter(shared_floor.map(|floor| Self::new(claims::SUBJECT.as_bytes(), floor)));
         for (filter, options) in &record.subscriptions {
@@ -93,7 +95,7 @@ impl Need {
                     needs.extend(shared_floor.map(|floor| Self::new(filter, floor)));
                 } else {
                     let mut need = Self::new(filter, floor);
-                    need.pattern.shape.skips_system = options.is_wild;
+                    need.pattern.shape.skips_system = options.starts_with_wildcard;
                     needs.push(need);
                 }
             }
@@ -102,8 +104,9 @@ impl Need {
     }
 
     /// The needs of a shared subscription. With `skips_parent`, no member of a group on `a/#` may receive `a`.
-    pub(super) fn of_group(filter: &str, floor: u64, skips_parent: bool) -> Vec<Self> {
-        let mut filters = Subjects::of(filter, usize::MAX).map_or_else(Vec::new, |subjects| subjects.filters);
+    pub(super) fn for_group(filter: &str, floor: u64, skips_parent: bool) -> Vec<Self> {
+        let mut filters =
+            Subjects::parse(filter, usize::MAX).map_or_else(Vec::new, |subjects| subjects.filters);
         if skips_parent {
             filters.truncate(1);
         }
@@ -136,15 +139,15 @@ impl Needs {
 
     pub(super) fn remove(&mut self, owner: u64, needs: &[Need]) {
         for &Need { pattern, floor } in needs {
-            if let Some(of_shape) = self.by_shape.get_mut(&pattern.shape)
-                && of_shape.remove(&(pattern.hash, floor, owner))
+            if let Some(same_shape) = self.by_shape.get_mut(&pattern.shape)
+                && same_shape.remove(&(pattern.hash, floor, owner))
                 && let Some(count) = self.floors.get_mut(&floor)
             {
                 *count -= 1;
                 if *count == 0 {
                     self.floors.remove(&floor);
                 }
-                if of_shape.is_empty() {
+                if same_shape.is_empty() {
                     self.by_shape.remove(&pattern.shape);
                 }
             }
@@ -178,8 +181,8 @@ impl Needs {
 
     /// The floor and owner of each need with this pattern, in ascending order.
     pub(super) fn owners(&self, Pattern { shape, hash }: Pattern) -> impl Iterator<Item = (u64, u64)> {
-        let of_shape = self.by_shape.get(&shape).into_iter();
-        of_shape
+        let same_shape = self.by_shape.get(&shape).into_iter();
+        same_shape
             .flat_map(move |needs| needs.range((hash, 0, 0)..=(hash, u64::MAX, u64::MAX)))
             .map(|&(_, floor, owner)| (floor, owner))
     }
@@ -191,21 +194,21 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::message::OF_RETAINED;
-    use crate::record::Open;
-    use crate::subscription::{Options, is_wild};
+    use crate::message::RETAINED_FLAG;
+    use crate::record::InFlightDelivery;
+    use crate::subscription::{Options, starts_with_wildcard};
 
     fn session(filter: &str, cursor: u64, seq: u64) -> Vec<Need> {
         let qos = QoS::AtLeastOnce;
         let options = Options {
             qos,
-            is_wild: is_wild(filter),
+            starts_with_wildcard: starts_with_wildcard(filter),
             ..Options::default()
         };
-        Need::of_session(&Record {
+        Need::for_session(&Record {
             cursor,
             subscriptions: vec![(filter.into(), options)],
-            open: vec![Open {
+            in_flight: vec![InFlightDelivery {
                 id: 1,
                 seq,
                 qos,
@@ -216,15 +219,15 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_needed_only_by_those_whose_filters_match() {
+    fn a_message_is_needed_only_by_matching_filters() {
         let mut needs = Needs::default();
         assert_eq!(needs.lowest(), u64::MAX);
         needs.insert(1, &session("quiet/#", 10, 7));
-        needs.insert(2, &session("+/loud", 50, OF_RETAINED | 3));
+        needs.insert(2, &session("+/loud", 50, RETAINED_FLAG | 3));
         assert_eq!(needs.lowest(), 7);
-        needs.insert(3, &session("$share/g/jobs", 1, OF_SHARED | 40));
-        needs.insert(4, &session("$share/g/tasks", 1, OF_SHARED | 40));
-        needs.insert(5, &Need::of_group("$share/g/tasks", 20, false));
+        needs.insert(3, &session("$share/g/jobs", 1, SHARED_FLAG | 40));
+        needs.insert(4, &session("$share/g/tasks", 1, SHARED_FLAG | 40));
+        needs.insert(5, &Need::for_group("$share/g/tasks", 20, false));
         let subjects = ["quiet.loud", "quiet", "x.loud", "x.y", "jobs", "tasks", "$x.loud"];
         assert_eq!(
             subjects.map(|subject| needs.floor(subject.as_bytes()).min(100)),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mainstem_core::Node;
 use mainstem_routing::Router;
 use mainstem_streams::error::Error;
-use mainstem_streams::{Asked, Published, Stored, StreamRef};
+use mainstem_streams::{CallResponse, Published, Stored, StreamRef};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -18,7 +18,7 @@ use crate::store::Store;
 
 /// The type of write that a ticket belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum TicketKind {
     /// A client's publish to its durable destinations.
     Inbound,
     /// The session's record.
@@ -35,7 +35,7 @@ pub struct Ticket {
     pub worker: u16,
     /// 0 if a task is waiting rather than a connection. `number` then identifies the task.
     pub conn: u64,
-    pub kind: Kind,
+    pub kind: TicketKind,
     pub number: u64,
 }
 
@@ -56,10 +56,10 @@ impl Ticket {
         let (conn, rest) = rest.split_first_chunk()?;
         Some(Self {
             kind: match *kind {
-                1 => Kind::Record,
-                2 => Kind::Cleared,
-                3 => Kind::Retained,
-                _ => Kind::Inbound,
+                1 => TicketKind::Record,
+                2 => TicketKind::Cleared,
+                3 => TicketKind::Retained,
+                _ => TicketKind::Inbound,
             },
             worker: u16::from_le_bytes(*worker),
             conn: u64::from_le_bytes(*conn),
@@ -69,13 +69,13 @@ impl Ticket {
 }
 
 /// A ticket, with the stored sequence or the error.
-pub type Told = (Ticket, Result<u64, Error>);
+pub type TicketOutcome = (Ticket, Result<u64, Error>);
 
 /// Dispatches publish outcomes by ticket, and other stream events of this frontend.
 pub struct Tickets {
     pub(crate) node: Arc<Node>,
     tasks: Mutex<HashMap<u64, oneshot::Sender<Result<Stored, Error>>>>,
-    last: AtomicU64,
+    next_number: AtomicU64,
     pub(crate) routes: SessionRoutes,
     pub(crate) connections: &'static dyn Connections,
     store: OnceLock<Weak<Store>>,
@@ -86,7 +86,7 @@ impl Tickets {
         Arc::new(Self {
             node: Arc::clone(node),
             tasks: Mutex::default(),
-            last: AtomicU64::new(0),
+            next_number: AtomicU64::new(0),
             routes: SessionRoutes::new(router),
             connections,
             store: OnceLock::new(),
@@ -106,21 +106,21 @@ impl Tickets {
     }
 
     /// Handles a request from another node's MQTT frontend.
-    pub fn asked(&self, question: Bytes) -> Asked {
+    pub fn on_peer_request(&self, request: Bytes) -> CallResponse {
         let store = self.store.get().and_then(Weak::upgrade);
-        Box::pin(async move { store?.answer(question).await })
+        Box::pin(async move { store?.handle_peer_request(request).await })
     }
 
     /// Issues a ticket for the calling task, and the receiver for its outcome.
-    pub fn take(&self) -> (Ticket, oneshot::Receiver<Result<Stored, Error>>) {
+    pub fn issue(&self) -> (Ticket, oneshot::Receiver<Result<Stored, Error>>) {
         let (sender, outcome) = oneshot::channel();
-        let number = self.last.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let mut tasks = self.tasks.lock();
         tasks.insert(number, sender);
         let ticket = Ticket {
             worker: 0,
             conn: 0,
-            kind: Kind::Inbound,
+            kind: TicketKind::Inbound,
             number,
         };
         (ticket, outcome)
@@ -128,7 +128,7 @@ impl Tickets {
 
     /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published) for this frontend's publishes.
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
-        let mut by_worker: Vec<Vec<Told>> = Vec::new();
+        let mut by_worker: Vec<Vec<TicketOutcome>> = Vec::new();
         by_worker.resize_with(self.node.worker_count(), Vec::new);
         for Published { ticket, result, .. } in outcomes {
             let Some(ticket) = Ticket::decode(ticket) else {
@@ -140,14 +140,15 @@ impl Tickets {
                     // The task may have stopped waiting.
                     let _ = task.send(result);
                 }
-            } else if let Some(told) = by_worker.get_mut(usize::from(ticket.worker)) {
-                told.push((ticket, result.map(|stored| stored.seq)));
+            } else if let Some(worker_outcomes) = by_worker.get_mut(usize::from(ticket.worker)) {
+                worker_outcomes.push((ticket, result.map(|stored| stored.seq)));
             }
         }
-        for (worker, told) in by_worker.into_iter().enumerate() {
-            if !told.is_empty() {
+        for (worker, worker_outcomes) in by_worker.into_iter().enumerate() {
+            if !worker_outcomes.is_empty() {
                 let connections = self.connections;
-                self.node.call(worker, move |_| connections.told(&told));
+                self.node
+                    .call(worker, move |_| connections.on_outcomes(&worker_outcomes));
             }
         }
     }
@@ -158,11 +159,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tickets_come_back() {
+    fn tickets_round_trip() {
         let ticket = Ticket {
             worker: 47,
             conn: u64::MAX,
-            kind: Kind::Record,
+            kind: TicketKind::Record,
             number: 7,
         };
         assert_eq!(Ticket::decode(&ticket.encode()), Some(ticket));

@@ -15,15 +15,15 @@ const RETAIN_HEADER: &[u8] = b"\r\nMQTT-Retain: ";
 /// Whether only servers may publish to the subject. Bridges' connection state topics are exempt.
 #[inline]
 pub fn is_reserved(subject: &[u8]) -> bool {
-    let is_servers = [&b"$SYS."[..], b"$share.", b"_GR_.", b"$GNR.", b"$NRG."]
+    let is_server_only = [&b"$SYS."[..], b"$share.", b"_GR_.", b"$GNR.", b"$NRG."]
         .iter()
         .any(|prefix| subject.starts_with(prefix));
     let is_state = subject.starts_with(b"$SYS.broker.connection.") && subject.ends_with(b".state");
-    is_servers && !is_state
+    is_server_only && !is_state
 }
 
 /// Stores a refused message in the undeliverable stream, for operators.
-pub async fn set_aside(
+pub async fn quarantine(
     routes: &Routes,
     client_id: &str,
     message: Message<'_>,
@@ -38,7 +38,7 @@ pub async fn set_aside(
         topic: &String::from_utf8_lossy(&topic),
         message,
     };
-    routes.set_aside(&item).await
+    routes.quarantine(&item).await
 }
 
 /// Splits a header block in front of the value of [`RETAIN_HEADER`].

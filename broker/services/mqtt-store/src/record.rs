@@ -11,7 +11,7 @@ const VERSION: u8 = 1;
 
 /// A delivery that the client has not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Open {
+pub struct InFlightDelivery {
     pub id: u16,
     pub seq: u64,
     pub qos: QoS,
@@ -25,7 +25,7 @@ pub struct Record {
     pub user: Box<str>,
     pub expiry_s: u32,
     /// The ID of the process that the client is connected to, or 0 if it is offline.
-    pub attached: u64,
+    pub attached_process: u64,
     /// The connection's ID in that process.
     pub conn: u64,
     /// Time of the disconnect, in milliseconds since the Unix epoch.
@@ -33,7 +33,7 @@ pub struct Record {
     /// The first stream sequence not yet delivered.
     pub cursor: u64,
     pub subscriptions: Vec<(Box<str>, Options)>,
-    pub open: Vec<Open>,
+    pub in_flight: Vec<InFlightDelivery>,
     pub received: Vec<(u16, u32)>,
     pub will: Option<Will>,
     pub extension: Extension,
@@ -113,15 +113,15 @@ impl Record {
             .iter()
             .filter(|(_, options)| options.qos != QoS::AtMostOnce);
         let subjects = stored.filter_map(|(filter, options)| options.subjects(filter));
-        let own = subjects.filter(|subjects| subjects.group.is_none());
-        own.flat_map(|subjects| subjects.filters)
+        let unshared = subjects.filter(|subjects| subjects.group.is_none());
+        unshared.flat_map(|subjects| subjects.filters)
     }
 
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
         out.put_bytes(self.user.as_bytes());
         out.put_varint(u64::from(self.expiry_s));
-        out.put_u64(self.attached);
+        out.put_u64(self.attached_process);
         out.put_varint(self.conn);
         out.put_varint(self.detached_ms);
         out.put_varint(self.cursor);
@@ -131,11 +131,11 @@ impl Record {
             out.put_u8(options.to_bits());
             out.put_varint(u64::from(options.subscription_id));
         }
-        out.put_varint(self.open.len() as u64);
-        for open in &self.open {
-            out.put_varint(u64::from(open.id));
-            out.put_u64(open.seq);
-            out.put_u8(open.qos as u8 | u8::from(open.is_released) << 2);
+        out.put_varint(self.in_flight.len() as u64);
+        for in_flight in &self.in_flight {
+            out.put_varint(u64::from(in_flight.id));
+            out.put_u64(in_flight.seq);
+            out.put_u8(in_flight.qos as u8 | u8::from(in_flight.is_released) << 2);
         }
         out.put_varint(self.received.len() as u64);
         for (id, number) in &self.received {
@@ -165,7 +165,7 @@ impl Record {
         let mut record = Self {
             user: text(reader)?,
             expiry_s: number(reader)?,
-            attached: reader.u64()?,
+            attached_process: reader.u64()?,
             conn: reader.varint()?,
             detached_ms: reader.varint()?,
             cursor: reader.varint()?,
@@ -179,7 +179,7 @@ impl Record {
         }
         for _ in 0..reader.varint()? {
             let (id, seq, bits) = (number(reader)?, reader.u64()?, reader.u8()?);
-            record.open.push(Open {
+            record.in_flight.push(InFlightDelivery {
                 id,
                 seq,
                 qos: QoS::from_bits(bits & 3).ok_or(Truncated)?,
@@ -221,7 +221,7 @@ mod tests {
             user in ".{0,8}",
             numbers: (u32, u64, u64, u64),
             filters in prop::collection::vec((".{0,8}", 0..32_u8, any::<u32>()), 0..4),
-            open in prop::collection::vec((any::<u16>(), any::<u64>(), 0..3_u8, any::<bool>()), 0..4),
+            delivery in prop::collection::vec((any::<u16>(), any::<u64>(), 0..3_u8, any::<bool>()), 0..4),
             received: Vec<(u16, u32)>,
             extension in proptest::option::of((proptest::option::of(".+"), any::<(u16, String, Vec<u8>, u64, u64)>())),
             will in prop::option::of((".{1,8}", any::<Vec<u8>>(), any::<u32>(), any::<bool>())),
@@ -229,7 +229,7 @@ mod tests {
             let record = Record {
                 user: user.into(),
                 expiry_s: numbers.0,
-                attached: numbers.1,
+                attached_process: numbers.1,
                 conn: numbers.3,
                 detached_ms: numbers.2,
                 cursor: numbers.3,
@@ -238,9 +238,9 @@ mod tests {
                     .filter(|(_, bits, _)| bits & 3 != 3)
                     .map(|(filter, bits, id)| (filter.into(), Options::from_bits(bits, id)))
                     .collect(),
-                open: open
+                in_flight: delivery
                     .into_iter()
-                    .map(|(id, seq, qos, is_released)| Open {
+                    .map(|(id, seq, qos, is_released)| InFlightDelivery {
                         id,
                         seq,
                         qos: QoS::from_bits(qos).unwrap_or_default(),

@@ -9,62 +9,74 @@ use mainstem_streams::{Error, Service};
 
 use crate::record::text;
 use crate::shared_groups;
-use crate::store::{KEPT, SESSIONS, Store};
+use crate::store::{INTERNAL_STREAMS, SESSIONS, Store};
 use crate::tables::{decode_query, encode_page, encode_query};
 
-const MARK: u8 = Service::Mqtt as u8;
+const SERVICE_TAG: u8 = Service::Mqtt as u8;
 const VERSION: u8 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Question {
+pub(crate) enum MqttPeerRequest {
     /// Reads from a stream. `stream_index` is its position in [`INTERNAL_STREAMS`].
-    Look {
+    Read {
         account: Box<str>,
-        kept: u8,
-        look: Query,
+        stream_index: u8,
+        query: Query,
     },
     /// Deletes a message.
-    Remove { account: Box<str>, kept: u8, seq: u64 },
+    Remove {
+        account: Box<str>,
+        stream_index: u8,
+        seq: u64,
+    },
     /// Ensures that a shared subscription's consumer exists.
-    Share { account: Box<str>, filter: Box<str> },
+    EnsureShareConsumer { account: Box<str>, filter: Box<str> },
     /// Lists the consumers of shared subscriptions, with their ack floors.
-    Groups { account: Box<str> },
+    ListGroups { account: Box<str> },
     /// See [`Store::removed_sessions`]. Requires format 5.
-    Removed {
+    FindRemoved {
         account: Box<str>,
         end: u64,
         seqs: Vec<u64>,
     },
 }
 
-impl Question {
+impl MqttPeerRequest {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = vec![MARK, VERSION];
+        let mut out = vec![SERVICE_TAG, VERSION];
         match self {
-            Self::Look { account, kept, look } => {
+            Self::Read {
+                account,
+                stream_index,
+                query,
+            } => {
                 out.put_u8(0);
                 out.put_bytes(account.as_bytes());
-                out.put_u8(*kept);
-                encode_query(look, &mut out);
+                out.put_u8(*stream_index);
+                encode_query(query, &mut out);
             }
-            Self::Remove { account, kept, seq } => {
+            Self::Remove {
+                account,
+                stream_index,
+                seq,
+            } => {
                 out.put_u8(1);
                 out.put_bytes(account.as_bytes());
-                out.put_u8(*kept);
+                out.put_u8(*stream_index);
                 out.put_varint(*seq);
             }
-            Self::Share { account, filter } => {
+            Self::EnsureShareConsumer { account, filter } => {
                 out.put_u8(2);
                 out.put_bytes(account.as_bytes());
                 out.put_bytes(filter.as_bytes());
             }
-            Self::Removed { account, end, seqs } => {
+            Self::FindRemoved { account, end, seqs } => {
                 out.put_u8(4);
                 out.put_bytes(account.as_bytes());
                 out.put_varint(*end);
                 put_seqs(&mut out, seqs);
             }
-            Self::Groups { account } => {
+            Self::ListGroups { account } => {
                 out.put_u8(3);
                 out.put_bytes(account.as_bytes());
             }
@@ -72,30 +84,30 @@ impl Question {
         out.into()
     }
 
-    fn decode(question: &[u8]) -> Result<Self, Truncated> {
-        let mut reader = Reader::new(question);
-        let (MARK, VERSION) = (reader.u8()?, reader.u8()?) else {
+    fn decode(request: &[u8]) -> Result<Self, Truncated> {
+        let mut reader = Reader::new(request);
+        let (SERVICE_TAG, VERSION) = (reader.u8()?, reader.u8()?) else {
             return Err(Truncated);
         };
         let kind = reader.u8()?;
         let account = text(&mut reader)?;
         Ok(match kind {
-            0 => Self::Look {
+            0 => Self::Read {
                 account,
-                kept: reader.u8()?,
-                look: decode_query(&mut reader)?,
+                stream_index: reader.u8()?,
+                query: decode_query(&mut reader)?,
             },
             1 => Self::Remove {
                 account,
-                kept: reader.u8()?,
+                stream_index: reader.u8()?,
                 seq: reader.varint()?,
             },
-            2 => Self::Share {
+            2 => Self::EnsureShareConsumer {
                 account,
                 filter: text(&mut reader)?,
             },
-            3 => Self::Groups { account },
-            4 => Self::Removed {
+            3 => Self::ListGroups { account },
+            4 => Self::FindRemoved {
                 account,
                 end: reader.varint()?,
                 seqs: read_seqs(&mut reader)?,
@@ -115,8 +127,9 @@ fn read_seqs(reader: &mut Reader<'_>) -> Result<Vec<u64>, Truncated> {
 }
 
 pub(crate) fn index_of(stream: &str) -> u8 {
-    KEPT.iter()
-        .position(|kept| kept.name == stream)
+    INTERNAL_STREAMS
+        .iter()
+        .position(|known| known.name == stream)
         .unwrap_or_default() as u8
 }
 
@@ -128,14 +141,14 @@ impl Store {
         seqs: &[u64],
         end: u64,
     ) -> Result<(Vec<u64>, u64), Error> {
-        if !self.streams.has_replica(account, SESSIONS.name) && self.streams.load_level() >= 5 {
-            let question = Question::Removed {
+        if !self.streams.has_replica(account, SESSIONS.name) && self.streams.load_format_version() >= 5 {
+            let request = MqttPeerRequest::FindRemoved {
                 account: account.into(),
                 end,
                 seqs: seqs.to_vec(),
             };
-            if let Some(answer) = self.ask(account, &SESSIONS, &question).await? {
-                let mut reader = Reader::new(&answer);
+            if let Some(response) = self.request_leader(account, &SESSIONS, &request).await? {
+                let mut reader = Reader::new(&response);
                 let decoded = read_seqs(&mut reader).and_then(|removed| Ok((removed, reader.varint()?)));
                 return decoded.map_err(|_| Error::NotAvailable);
             }
@@ -146,41 +159,49 @@ impl Store {
     }
 
     /// Handles a request from another node. Returns `None` if this node cannot serve it.
-    pub(crate) async fn answer(self: Arc<Self>, question: Bytes) -> Option<Bytes> {
-        let question = match Question::decode(&question) {
-            Ok(question) => question,
+    pub(crate) async fn handle_peer_request(self: Arc<Self>, request: Bytes) -> Option<Bytes> {
+        let request = match MqttPeerRequest::decode(&request) {
+            Ok(request) => request,
             Err(error) => {
                 tracing::warn!("cannot decode a request from another node: {error}");
                 return None;
             }
         };
-        match question {
-            Question::Look { account, kept, look } => {
-                let kept = KEPT.get(usize::from(kept))?;
-                let found = self.table(&account, kept).read_local(&look).await;
+        match request {
+            MqttPeerRequest::Read {
+                account,
+                stream_index,
+                query,
+            } => {
+                let stream_index = INTERNAL_STREAMS.get(usize::from(stream_index))?;
+                let found = self.table(&account, stream_index).read_local(&query).await;
                 found.ok().map(|page| encode_page(&page))
             }
-            Question::Remove { account, kept, seq } => {
-                let kept = KEPT.get(usize::from(kept))?;
-                self.table(&account, kept)
+            MqttPeerRequest::Remove {
+                account,
+                stream_index,
+                seq,
+            } => {
+                let stream_index = INTERNAL_STREAMS.get(usize::from(stream_index))?;
+                self.table(&account, stream_index)
                     .remove(seq)
                     .await
                     .is_ok()
                     .then(Bytes::new)
             }
-            Question::Share { account, filter } => {
-                let made = self.make_share_here(&account, &filter).await;
-                made.ok().map(|()| Bytes::new())
+            MqttPeerRequest::EnsureShareConsumer { account, filter } => {
+                let created = self.create_share_consumer_locally(&account, &filter).await;
+                created.ok().map(|()| Bytes::new())
             }
-            Question::Removed { account, end, seqs } => {
+            MqttPeerRequest::FindRemoved { account, end, seqs } => {
                 let found = self.streams.removed_among(&account, SESSIONS.name, &seqs, end);
                 let ((removed, count), mut out) = (found.await.ok()?, Vec::new());
                 put_seqs(&mut out, &removed);
                 out.put_varint(count);
                 Some(out.into())
             }
-            Question::Groups { account } => {
-                let groups = self.groups_here(&account).await;
+            MqttPeerRequest::ListGroups { account } => {
+                let groups = self.local_groups(&account).await;
                 groups.ok().map(|groups| shared_groups::encode(&groups))
             }
         }
@@ -194,41 +215,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_come_back() {
-        let questions = [
-            Question::Look {
+    fn requests_round_trip() {
+        let requests = [
+            MqttPeerRequest::Read {
                 account: "A".into(),
-                kept: 2,
-                look: Query {
+                stream_index: 2,
+                query: Query {
                     mode: Mode::Last,
                     subjects: vec!["a.>".into(), "a".into()],
                     from: 300,
                     up_to: u64::MAX,
-                    most: 7,
+                    limit: 7,
                     is_fresh: true,
                 },
             },
-            Question::Remove {
+            MqttPeerRequest::Remove {
                 account: "A".into(),
-                kept: 1,
+                stream_index: 1,
                 seq: 1 << 40,
             },
-            Question::Share {
+            MqttPeerRequest::EnsureShareConsumer {
                 account: "A".into(),
                 filter: "$share/g/a/#".into(),
             },
-            Question::Groups { account: "A".into() },
-            Question::Removed {
+            MqttPeerRequest::ListGroups { account: "A".into() },
+            MqttPeerRequest::FindRemoved {
                 account: "A".into(),
                 end: 400,
                 seqs: vec![300, 2],
             },
         ];
-        for question in questions {
-            let bytes = question.encode();
+        for request in requests {
+            let bytes = request.encode();
             assert_eq!(bytes[0], b'M');
-            assert_eq!(Question::decode(&bytes), Ok(question));
-            assert!(Question::decode(&bytes[..bytes.len() - 1]).is_err());
+            assert_eq!(MqttPeerRequest::decode(&bytes), Ok(request));
+            assert!(MqttPeerRequest::decode(&bytes[..bytes.len() - 1]).is_err());
         }
     }
 }

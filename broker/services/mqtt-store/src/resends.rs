@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn the_fingerprint_covers_everything_but_the_expiry() {
-        let of = |sessions, subject: &str, header: &str, payload: &str| {
+        let fingerprint_of = |sessions, subject: &str, header: &str, payload: &str| {
             let headers = format!("NATS/1.0\r\n{header}\r\n\r\n");
             fingerprint(
                 StreamId(sessions),
@@ -179,10 +179,10 @@ mod tests {
                 payload.as_bytes(),
             )
         };
-        let first = of(1, "a", "MQTT-Expiry: 9", "bc");
-        assert_eq!(of(1, "a", "MQTT-Expiry: 8", "bc"), first);
-        assert_ne!(of(2, "a", "MQTT-Expiry: 9", "bc"), first);
-        assert_ne!(of(1, "ab", "MQTT-Expiry: 9", "c"), first);
-        assert_ne!(of(1, "a", "unit: C", "bc"), first);
+        let first = fingerprint_of(1, "a", "MQTT-Expiry: 9", "bc");
+        assert_eq!(fingerprint_of(1, "a", "MQTT-Expiry: 8", "bc"), first);
+        assert_ne!(fingerprint_of(2, "a", "MQTT-Expiry: 9", "bc"), first);
+        assert_ne!(fingerprint_of(1, "ab", "MQTT-Expiry: 9", "c"), first);
+        assert_ne!(fingerprint_of(1, "a", "unit: C", "bc"), first);
     }
 }

@@ -16,12 +16,12 @@ use crate::index::Index;
 use crate::maintenance::{CONCURRENCY, join};
 use crate::needs::{Need, Needs, Pattern};
 use crate::shared_groups::Group;
-use crate::store::{MESSAGES, Shelf, Store};
+use crate::store::{AccountStreams, MESSAGES, Store};
 
 /// Messages stay for at least this many ticks, for clients whose sessions are not stored.
-const TICKS_KEPT: usize = 12;
+const MIN_RETENTION_TICKS: usize = 12;
 /// The next sweep waits this long for each subject that had nothing to remove, which bounds the CPU share of a large backlog.
-const REST_PER_SUBJECT: Duration = Duration::from_micros(100);
+const BACKOFF_PER_SUBJECT: Duration = Duration::from_micros(100);
 
 /// Everything that a sweep's result depends on.
 #[derive(Default, PartialEq)]
@@ -38,12 +38,12 @@ struct Inputs {
 #[derive(Default)]
 pub(super) struct Retention {
     /// The next horizon, and its age in ticks.
-    mark: Option<(u64, usize)>,
+    next_horizon: Option<(u64, usize)>,
     /// The inputs of the last sweep.
     inputs: Inputs,
     /// The index's position at the start of the last sweep.
     position: u64,
-    rest_until: Option<Instant>,
+    backoff_until: Option<Instant>,
     sweep: Option<Sweep>,
 }
 
@@ -57,8 +57,8 @@ struct Sweep {
     /// Filters that match messages after `limited_through`.
     grown: BTreeSet<Pattern>,
     /// Sessions that may exceed the limits.
-    to_shorten: BTreeSet<u64>,
-    rest: Duration,
+    to_limit: BTreeSet<u64>,
+    backoff: Duration,
     has_failures: bool,
 }
 
@@ -67,18 +67,18 @@ impl Retention {
     pub(super) async fn tick(
         &mut self,
         store: &Arc<Store>,
-        shelf: &Arc<Shelf>,
+        account_streams: &Arc<AccountStreams>,
         index: &mut Index,
         groups: Vec<Group>,
         last_seq: u64,
     ) -> Result<(), Error> {
-        self.mark.get_or_insert((last_seq + 1, 0)).1 += 1;
+        self.next_horizon.get_or_insert((last_seq + 1, 0)).1 += 1;
         if self.sweep.is_none()
-            && self.rest_until.is_none_or(|until| until <= Instant::now())
-            && let Some((horizon, _)) = self.mark.take_if(|(_, age)| *age > TICKS_KEPT)
+            && self.backoff_until.is_none_or(|until| until <= Instant::now())
+            && let Some((horizon, _)) = self.next_horizon.take_if(|(_, age)| *age > MIN_RETENTION_TICKS)
         {
-            let limits =
-                [&store.max_waiting, &store.max_waiting_bytes].map(|limit| limit.load(Ordering::Relaxed));
+            let limits = [&store.max_backlog_messages, &store.max_backlog_bytes]
+                .map(|limit| limit.load(Ordering::Relaxed));
             self.start(
                 index,
                 Inputs {
@@ -94,43 +94,50 @@ impl Retention {
             return Ok(());
         };
         let horizon = self.inputs.horizon;
-        index.pin_deliveries(store, &shelf.account.name, horizon).await?;
+        index
+            .pin_deliveries(store, &account_streams.account.name, horizon)
+            .await?;
         let mut others = Needs::default();
         others.insert(0, &[Need::new(b">", horizon)]);
         for group in groups {
             let skips_parent = index.members(&group.filter) == Some(true);
             others.insert(
                 0,
-                &Need::of_group(&group.filter, group.ack_floor + 1, skips_parent),
+                &Need::for_group(&group.filter, group.ack_floor + 1, skips_parent),
             );
         }
         store
-            .purge_below(shelf, None, index.needs.lowest().min(others.lowest()))
+            .purge_below(account_streams, None, index.needs.lowest().min(others.lowest()))
             .await?;
-        let deadline = Instant::now() + store.tick();
+        let deadline = Instant::now() + store.tick_interval();
         while Instant::now() < deadline {
             let tasks = if !sweep.page.is_empty() {
-                sweep.purge(store, shelf, &index.needs, &others)
+                sweep.purge(store, account_streams, &index.needs, &others)
             } else if !sweep.is_last_page {
                 (sweep.page, sweep.cursor) = store
                     .streams
-                    .subject_page(&shelf.account.name, MESSAGES.name, ">", sweep.cursor.clone())
+                    .subject_page(
+                        &account_streams.account.name,
+                        MESSAGES.name,
+                        ">",
+                        sweep.cursor.clone(),
+                    )
                     .await?;
                 sweep.is_last_page = sweep.cursor.is_none();
                 continue;
-            } else if !sweep.grown.is_empty() || !sweep.to_shorten.is_empty() {
-                sweep.shorten(store, shelf, index, last_seq)
+            } else if !sweep.grown.is_empty() || !sweep.to_limit.is_empty() {
+                sweep.limit_backlogs(store, account_streams, index, last_seq)
             } else {
                 if sweep.has_failures {
                     self.inputs = Inputs::default();
                 }
-                self.rest_until = Some(Instant::now() + sweep.rest);
+                self.backoff_until = Some(Instant::now() + sweep.backoff);
                 self.sweep = None;
                 break;
             };
             if let Err(error) = join(tasks).await {
                 tracing::debug!(
-                    account = shelf.account.name,
+                    account = account_streams.account.name,
                     "MQTT message cleanup failed; will retry: {error}"
                 );
                 sweep.has_failures = true;
@@ -149,7 +156,7 @@ impl Retention {
             sweep.limited_through = None;
         } else if inputs.limits == self.inputs.limits {
             sweep.limited_through = Some(self.inputs.last_seq);
-            sweep.to_shorten = index.rows_from(self.position).collect();
+            sweep.to_limit = index.rows_from(self.position).collect();
         } else {
             sweep.limited_through = Some(0);
         }
@@ -162,7 +169,7 @@ impl Sweep {
     fn purge(
         &mut self,
         store: &Arc<Store>,
-        shelf: &Arc<Shelf>,
+        account_streams: &Arc<AccountStreams>,
         sessions: &Needs,
         others: &Needs,
     ) -> JoinSet<Result<(), Error>> {
@@ -180,33 +187,37 @@ impl Sweep {
                 && subject::is_literal(&stored)
                 && let Ok(filter) = String::from_utf8(stored.into_vec())
             {
-                let (store, shelf) = (Arc::clone(store), Arc::clone(shelf));
-                tasks.spawn(async move { store.purge_below(&shelf, Some(filter.into()), floor).await });
+                let (store, account_streams) = (Arc::clone(store), Arc::clone(account_streams));
+                tasks.spawn(async move {
+                    store
+                        .purge_below(&account_streams, Some(filter.into()), floor)
+                        .await
+                });
             } else {
-                self.rest += REST_PER_SUBJECT;
+                self.backoff += BACKOFF_PER_SUBJECT;
             }
         }
         tasks
     }
 
     /// Spawns tasks that apply the backlog limits to the next batch of sessions.
-    fn shorten(
+    fn limit_backlogs(
         &mut self,
         store: &Arc<Store>,
-        shelf: &Arc<Shelf>,
+        account_streams: &Arc<AccountStreams>,
         index: &Index,
         last_seq: u64,
     ) -> JoinSet<Result<(), Error>> {
         let mut tasks = JoinSet::new();
         for _ in 0..CONCURRENCY {
             if let Some(pattern) = self.grown.pop_first() {
-                self.to_shorten
+                self.to_limit
                     .extend(index.needs.owners(pattern).map(|(_, seq)| seq));
-            } else if let Some(seq) = self.to_shorten.pop_first()
-                && index.may_shorten(seq)
+            } else if let Some(seq) = self.to_limit.pop_first()
+                && index.has_limitable_backlog(seq)
             {
-                let (store, shelf) = (Arc::clone(store), Arc::clone(shelf));
-                tasks.spawn(async move { store.shorten_kept(&shelf, seq, last_seq).await });
+                let (store, account_streams) = (Arc::clone(store), Arc::clone(account_streams));
+                tasks.spawn(async move { store.limit_stored_backlog(&account_streams, seq, last_seq).await });
             }
         }
         tasks
@@ -216,13 +227,14 @@ impl Sweep {
 impl Store {
     async fn purge_below(
         &self,
-        shelf: &Shelf,
+        account_streams: &AccountStreams,
         filter: Option<Box<str>>,
         below_seq: u64,
     ) -> Result<(), Error> {
-        let account = &*shelf.account.name;
+        let account = &*account_streams.account.name;
         // A purge below 0 would remove everything. The sequence is also meaningless if the stream was recreated.
-        if below_seq <= 1 || self.streams.find(account, MESSAGES.name)?.id() != shelf.messages.id() {
+        if below_seq <= 1 || self.streams.find(account, MESSAGES.name)?.id() != account_streams.messages.id()
+        {
             return Ok(());
         }
         let purge = PurgeOptions {

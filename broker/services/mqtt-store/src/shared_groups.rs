@@ -9,23 +9,23 @@ use bytes::Bytes;
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use mainstem_streams::error::Error;
-use mainstem_streams::{Action, Place};
+use mainstem_streams::{Action, LeaderLocation};
 use tokio::time::Instant;
 
 use crate::index::Index;
 use crate::record::text;
-use crate::remote::Question;
+use crate::remote::MqttPeerRequest;
 use crate::store::{MESSAGES, Store};
 use crate::subscription::Subjects;
 
 /// A message is redelivered to another member if its node sends no progress for this long.
 const ACK_WAIT_NS: i64 = 30_000_000_000;
 /// Interval between checks for leader changes, and the number of checks between two progress acknowledgements.
-const LOOK: Duration = Duration::from_secs(1);
-const LOOKS_AT_WORK: u32 = 10;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLLS_PER_PROGRESS_ACK: u32 = 10;
 /// Time limit and retry interval while the message stream has no leader.
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(50);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum number of waiting pull requests per consumer.
 const MAX_WAITING: i64 = 65_536;
 const PREFIX: &str = "mqtt-share-";
@@ -40,23 +40,24 @@ pub(crate) struct Group {
 
 /// Keeps the deliveries and pull requests of this node's members alive, until the store is dropped.
 pub(crate) async fn run(store: Weak<Store>) {
-    let mut leaders: HashMap<Box<str>, (Place, Option<u32>)> = HashMap::new();
+    let mut leaders: HashMap<Box<str>, (LeaderLocation, Option<u32>)> = HashMap::new();
     let mut links = 0;
-    for look in 1_u32.. {
-        tokio::time::sleep(LOOK).await;
+    for poll in 1_u32.. {
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(store) = store.upgrade() else { return };
         // A leader drops the requests of a node that it cannot reach, and all of them when its term ends.
-        let mut is_new = std::mem::replace(&mut links, store.node.links_opened()) != links;
-        for shelf in store.shelves() {
-            let place = store.streams.place_and_epoch(&shelf.messages);
-            is_new |= leaders.insert(shelf.account.name.as_str().into(), place) != Some(place);
+        let mut reset_requests = std::mem::replace(&mut links, store.node.links_opened()) != links;
+        for account_streams in store.all_account_streams() {
+            let leader = store.streams.leader_and_epoch(&account_streams.messages);
+            reset_requests |=
+                leaders.insert(account_streams.account.name.as_str().into(), leader) != Some(leader);
         }
-        if !is_new && !look.is_multiple_of(LOOKS_AT_WORK) {
+        if !reset_requests && !poll.is_multiple_of(POLLS_PER_PROGRESS_ACK) {
             continue;
         }
         let connections = store.tickets.connections;
         for worker in 0..store.node.worker_count() {
-            store.node.call(worker, move |_| connections.tend(is_new));
+            store.node.call(worker, move |_| connections.tend(reset_requests));
         }
     }
 }
@@ -65,35 +66,41 @@ impl Store {
     /// The name of a shared subscription's consumer, derived from a hash of its filter.
     pub fn share_name(filter: &str) -> String {
         let digest = digest(&SHA256, filter.as_bytes());
-        let letters = digest.as_ref()[..12].iter().map(|byte| format!("{byte:02x}"));
-        PREFIX.to_owned() + &letters.collect::<String>()
+        let digits = digest.as_ref()[..12].iter().map(|byte| format!("{byte:02x}"));
+        PREFIX.to_owned() + &digits.collect::<String>()
     }
 
     /// Ensures that a shared subscription's consumer exists, retrying while the stream has no leader.
-    pub async fn make_share(self: &Arc<Self>, account: &str, filter: &str) -> Result<(), Error> {
-        let until = Instant::now() + PATIENCE;
+    pub async fn ensure_share_consumer(self: &Arc<Self>, account: &str, filter: &str) -> Result<(), Error> {
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            match self.ask_for_share(account, filter).await {
-                Err(Error::NotAvailable) if Instant::now() < until => tokio::time::sleep(PAUSE).await,
-                made => return made,
+            match self.try_ensure_share_consumer(account, filter).await {
+                Err(Error::NotAvailable) if Instant::now() < deadline => {
+                    tokio::time::sleep(RETRY_DELAY).await
+                }
+                result => return result,
             }
         }
     }
 
-    async fn ask_for_share(&self, account: &str, filter: &str) -> Result<(), Error> {
-        let question = Question::Share {
+    async fn try_ensure_share_consumer(&self, account: &str, filter: &str) -> Result<(), Error> {
+        let request = MqttPeerRequest::EnsureShareConsumer {
             account: account.into(),
             filter: filter.into(),
         };
-        match self.ask(account, &MESSAGES, &question).await? {
+        match self.request_leader(account, &MESSAGES, &request).await? {
             Some(_) => Ok(()),
-            None => self.make_share_here(account, filter).await,
+            None => self.create_share_consumer_locally(account, filter).await,
         }
     }
 
     /// Creates or updates the consumer. This node must lead the stream.
-    pub(crate) async fn make_share_here(&self, account: &str, filter: &str) -> Result<(), Error> {
-        let subjects = Subjects::of(filter, usize::MAX).map(|subjects| subjects.filters);
+    pub(crate) async fn create_share_consumer_locally(
+        &self,
+        account: &str,
+        filter: &str,
+    ) -> Result<(), Error> {
+        let subjects = Subjects::parse(filter, usize::MAX).map(|subjects| subjects.filters);
         let with_prefix =
             |subject: &Vec<u8>| format!("{}{}", MESSAGES.prefix, String::from_utf8_lossy(subject)).into();
         let config = ConsumerConfig {
@@ -108,21 +115,21 @@ impl Store {
             max_ack_pending: -1,
             ..ConsumerConfig::default()
         };
-        let made = self
+        let result = self
             .streams
             .create_consumer(account, MESSAGES.name, config, Action::CreateOrUpdate, false)
             .await;
-        made.map(drop)
+        result.map(drop)
     }
 
     /// Lists an account's groups, asking the stream's leader if necessary.
     pub(crate) async fn groups(&self, account: &str) -> Result<Vec<Group>, Error> {
-        let question = Question::Groups {
+        let request = MqttPeerRequest::ListGroups {
             account: account.into(),
         };
-        match self.ask(account, &MESSAGES, &question).await? {
-            Some(answer) => decode(&answer).map_err(|_| Error::NotAvailable),
-            None => self.groups_here(account).await,
+        match self.request_leader(account, &MESSAGES, &request).await? {
+            Some(response) => decode(&response).map_err(|_| Error::NotAvailable),
+            None => self.local_groups(account).await,
         }
     }
 
@@ -151,10 +158,10 @@ impl Store {
     }
 
     /// Lists an account's groups. This node must lead the message stream.
-    pub(crate) async fn groups_here(&self, account: &str) -> Result<Vec<Group>, Error> {
+    pub(crate) async fn local_groups(&self, account: &str) -> Result<Vec<Group>, Error> {
         let page = self
             .streams
-            .consumers_now(account, MESSAGES.name, 0, usize::MAX)
+            .local_consumer_list(account, MESSAGES.name, 0, usize::MAX)
             .await?;
         let groups = page
             .items
@@ -180,8 +187,8 @@ pub(crate) fn encode(groups: &[Group]) -> Bytes {
     out.into()
 }
 
-fn decode(answer: &[u8]) -> Result<Vec<Group>, Truncated> {
-    let mut reader = Reader::new(answer);
+fn decode(response: &[u8]) -> Result<Vec<Group>, Truncated> {
+    let mut reader = Reader::new(response);
     let count = reader.varint()?;
     let mut next = || {
         Ok(Group {
@@ -198,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_come_back() {
+    fn groups_round_trip() {
         let groups = vec![
             Group {
                 name: Store::share_name("$share/g/a").into(),
@@ -211,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_consumers_are_tokens() {
+    fn consumer_names_are_distinct_subject_tokens() {
         let name = Store::share_name("$share/g/a b/+/#");
         assert!(
             name.len() < 40

@@ -22,45 +22,45 @@ use tokio::runtime::Handle;
 
 use crate::message::{Message, now_ms};
 use crate::outcomes::Tickets;
-use crate::record::{Open, Record};
+use crate::record::{InFlightDelivery, Record};
 use crate::route::SessionRoute;
-use crate::takeover::{self, LetGo};
-use crate::{claims, expiry, feed, fence, maintenance, shared_groups, tidy};
+use crate::takeover::{self, TakeoverTap};
+use crate::{claims, cleanup, expiry, feed, fence, maintenance, shared_groups};
 
 /// Describes an internal stream: its name and subject prefix.
-pub struct Kept {
+pub struct InternalStream {
     pub name: &'static str,
     pub prefix: &'static str,
     /// Whether the stream keeps only the last message of each subject.
-    is_last: bool,
+    keeps_last_only: bool,
 }
 
 /// QoS 1 and 2 messages, stored once for all sessions.
-pub const MESSAGES: Kept = Kept {
+pub const MESSAGES: InternalStream = InternalStream {
     name: reserved::MQTT_MESSAGES,
     prefix: "$MQTT.msgs.",
-    is_last: false,
+    keeps_last_only: false,
 };
-pub const RETAINED: Kept = Kept {
+pub const RETAINED: InternalStream = InternalStream {
     name: reserved::MQTT_RETAINED,
     prefix: "$MQTT.rmsgs.",
-    is_last: true,
+    keeps_last_only: true,
 };
-pub const SESSIONS: Kept = Kept {
+pub const SESSIONS: InternalStream = InternalStream {
     name: reserved::MQTT_SESSIONS,
     prefix: "$MQTT.sess.",
-    is_last: true,
+    keeps_last_only: true,
 };
 
 /// The retained values that bridges share with their peers. Created on first use, with format 5.
-pub const BRIDGES: Kept = Kept {
+pub const BRIDGES: InternalStream = InternalStream {
     name: reserved::MQTT_BRIDGES,
     prefix: "$MQTT.bridges.",
-    is_last: true,
+    keeps_last_only: true,
 };
 
 /// Peer requests refer to a stream by its index here.
-pub(crate) const KEPT: [Kept; 4] = [MESSAGES, RETAINED, SESSIONS, BRIDGES];
+pub(crate) const INTERNAL_STREAMS: [InternalStream; 4] = [MESSAGES, RETAINED, SESSIONS, BRIDGES];
 
 /// Longer client IDs are replaced by their digest in subjects.
 pub const MAX_ID_BYTES: usize = 256;
@@ -68,9 +68,9 @@ pub(crate) const DIGEST_PREFIX: &[u8] = b"%SHA256-";
 /// Time within which a retransmitted QoS 2 message is deduplicated.
 const DUPLICATE_WINDOW_NS: i64 = 3_600_000_000_000;
 /// Session updates up to this size are accepted even when storage is full.
-const MAX_NOTE_BYTES: usize = 64 << 10;
+const MAX_PROGRESS_BYTES: usize = 64 << 10;
 /// Time limit for a new internal stream to become readable.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STREAM_READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub const DEFAULT_RETURN_GRACE_MS: u64 = 30_000;
 
@@ -82,7 +82,7 @@ pub struct Limits {
 }
 
 /// One account's internal streams and related state.
-pub struct Shelf {
+pub struct AccountStreams {
     pub account: Arc<Account>,
     pub messages: StreamRef,
     pub retained: StreamRef,
@@ -90,24 +90,24 @@ pub struct Shelf {
     pub routes: Arc<Routes>,
     pub route: Arc<SessionRoute>,
     /// The sequence at which this node's feed started.
-    pub fed_from: AtomicU64,
+    pub feed_start_seq: AtomicU64,
     /// Whether the account may have stored sessions.
     pub has_sessions: AtomicBool,
     /// Number of offline sessions, if this node leads the session stream.
-    pub away: AtomicU64,
+    pub offline_sessions: AtomicU64,
     /// The time of each failed process's last heartbeat, in nanoseconds since the Unix epoch.
     pub(crate) last_heartbeats: Mutex<HashMap<u64, u64>>,
 }
 
 /// An unacknowledged delivery to resend, with its message unless only PUBREL remains.
-pub type Again = (Open, Option<Arc<Message>>);
+pub type Redelivery = (InFlightDelivery, Option<Arc<Message>>);
 
 /// A stored session, loaded for a reconnecting client.
-pub struct Known {
+pub struct StoredSession {
     pub record: Record,
     pub seq: u64,
     /// Its unacknowledged deliveries, except QoS 1 messages that no longer exist.
-    pub open: Vec<Again>,
+    pub redeliveries: Vec<Redelivery>,
 }
 
 /// The frontend's access to the stream service.
@@ -118,22 +118,22 @@ pub struct Store {
     pub runtime: Handle,
     pub tickets: Arc<Tickets>,
     /// Random ID of this process, new with each start. Never 0.
-    pub start: u64,
+    pub process_id: u64,
     pub(crate) started_ms: u64,
     /// As [`Limits::return_grace_ms`].
     pub(crate) grace_ms: AtomicU64,
     /// As [`Limits::max_session_messages`].
-    pub(crate) max_waiting: AtomicU64,
-    pub(crate) max_waiting_bytes: AtomicU64,
+    pub(crate) max_backlog_messages: AtomicU64,
+    pub(crate) max_backlog_bytes: AtomicU64,
     /// Number of sessions that expired.
     pub expired: AtomicU64,
     /// Number of messages dropped by backlog limits.
     pub overflowed: AtomicU64,
     /// The session records whose wills are being published.
     pub(crate) wills: Mutex<HashSet<(StreamId, u64)>>,
-    shelves: Mutex<HashMap<Box<str>, Arc<Shelf>>>,
+    accounts: Mutex<HashMap<Box<str>, Arc<AccountStreams>>>,
     /// The closed connections whose last writes are in progress, by the stream and subject of their sessions.
-    parting: Mutex<HashMap<(StreamId, Vec<u8>), u64>>,
+    departing: Mutex<HashMap<(StreamId, Vec<u8>), u64>>,
     /// Per-account locks, so that an account's streams are opened once without blocking other accounts.
     opening: Mutex<HashMap<Box<str>, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -141,7 +141,7 @@ pub struct Store {
 /// Starts a publish to an internal stream. Updates of existing sessions, fences and claims are accepted even when storage is
 /// full, because sessions must record progress before their messages can be removed.
 #[inline]
-pub fn begin<'a>(
+pub fn begin_publish<'a>(
     batch: &'a mut PublishBatch,
     stream: &'a StreamRef,
     subject: &[u8],
@@ -149,11 +149,11 @@ pub fn begin<'a>(
     conditions: &Conditions<'_>,
 ) -> Result<Publishing<'a>, Error> {
     let is_new = conditions.expected_last_subject_seq == Some(0);
-    let is_progress = &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_NOTE_BYTES;
+    let is_progress = &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_PROGRESS_BYTES;
     // Without its fence, the old connection could write once space is freed.
     let is_fence = subject.starts_with(fence::PREFIX.as_bytes());
     match is_progress || is_fence || conditions.msg_id.starts_with(claims::ID_PREFIX.as_bytes()) {
-        true => Ok(batch.to_make_room(stream, bytes)),
+        true => Ok(batch.to_free_space(stream, bytes)),
         false => batch.to(stream, 1, bytes),
     }
 }
@@ -178,111 +178,121 @@ impl Store {
             streams,
             runtime,
             tickets,
-            start: rand::random::<u64>() | 1,
+            process_id: rand::random::<u64>() | 1,
             started_ms: now_ms(),
             grace_ms: AtomicU64::new(DEFAULT_RETURN_GRACE_MS),
-            max_waiting: AtomicU64::new(0),
-            max_waiting_bytes: AtomicU64::new(0),
+            max_backlog_messages: AtomicU64::new(0),
+            max_backlog_bytes: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             overflowed: AtomicU64::new(0),
             wills: Mutex::default(),
-            shelves: Mutex::default(),
-            parting: Mutex::default(),
+            accounts: Mutex::default(),
+            departing: Mutex::default(),
             opening: Mutex::default(),
         });
         store.tickets.serve(&store);
         store.runtime.spawn(shared_groups::run(Arc::downgrade(&store)));
-        store.runtime.spawn(tidy::run(Arc::downgrade(&store)));
+        store.runtime.spawn(cleanup::run(Arc::downgrade(&store)));
         store
     }
 
     pub fn configure(&self, config: &Limits) {
         self.grace_ms.store(config.return_grace_ms, Ordering::Relaxed);
-        self.max_waiting_bytes
+        self.max_backlog_bytes
             .store(config.max_session_bytes, Ordering::Relaxed);
-        self.max_waiting
+        self.max_backlog_messages
             .store(config.max_session_messages, Ordering::Relaxed);
     }
 
     /// The sessions with final writes in progress. A reconnecting client waits for those.
-    pub fn parting(&self) -> MutexGuard<'_, HashMap<(StreamId, Vec<u8>), u64>> {
-        self.parting.lock()
+    pub fn departing(&self) -> MutexGuard<'_, HashMap<(StreamId, Vec<u8>), u64>> {
+        self.departing.lock()
     }
 
-    pub fn shelves(&self) -> Vec<Arc<Shelf>> {
-        let shelves = self.shelves.lock();
-        shelves.values().cloned().collect()
+    pub fn all_account_streams(&self) -> Vec<Arc<AccountStreams>> {
+        let accounts = self.accounts.lock();
+        accounts.values().cloned().collect()
     }
 
     /// Drops the account's cached streams after one was deleted, so that they are opened again.
-    pub(crate) fn forget_shelf(&self, account: &str) {
-        let mut shelves = self.shelves.lock();
-        shelves.remove(account);
+    pub(crate) fn invalidate_account_streams(&self, account: &str) {
+        let mut accounts = self.accounts.lock();
+        accounts.remove(account);
     }
 
-    pub(crate) fn known_shelf(&self, account: &str) -> Option<Arc<Shelf>> {
-        let shelves = self.shelves.lock();
-        shelves.get(account).cloned()
+    pub(crate) fn cached_account_streams(&self, account: &str) -> Option<Arc<AccountStreams>> {
+        let accounts = self.accounts.lock();
+        accounts.get(account).cloned()
     }
 
     /// Returns an account's streams. On first use, creates them and starts their background tasks.
-    pub async fn shelf(self: &Arc<Self>, account: &Arc<Account>) -> Result<Arc<Shelf>, Error> {
-        if let Some(shelf) = self.known_shelf(&account.name) {
-            return Ok(shelf);
+    pub async fn account_streams(
+        self: &Arc<Self>,
+        account: &Arc<Account>,
+    ) -> Result<Arc<AccountStreams>, Error> {
+        if let Some(account_streams) = self.cached_account_streams(&account.name) {
+            return Ok(account_streams);
         }
-        let turn = {
+        let open_lock = {
             let mut opening = self.opening.lock();
             Arc::clone(opening.entry(account.name.as_str().into()).or_default())
         };
-        let _one_at_a_time = turn.lock().await;
-        if let Some(shelf) = self.known_shelf(&account.name) {
-            return Ok(shelf);
+        let _guard = open_lock.lock().await;
+        if let Some(account_streams) = self.cached_account_streams(&account.name) {
+            return Ok(account_streams);
         }
-        let shelf = Arc::new(Shelf {
+        let account_streams = Arc::new(AccountStreams {
             account: Arc::clone(account),
-            messages: self.stream(&account.name, &MESSAGES).await?,
-            retained: self.stream(&account.name, &RETAINED).await?,
-            sessions: self.stream(&account.name, &SESSIONS).await?,
+            messages: self.ensure_stream(&account.name, &MESSAGES).await?,
+            retained: self.ensure_stream(&account.name, &RETAINED).await?,
+            sessions: self.ensure_stream(&account.name, &SESSIONS).await?,
             routes: self.tickets.routes.router.routes(&account.name),
-            route: self.tickets.routes.of(&account.name),
-            fed_from: AtomicU64::new(0),
+            route: self.tickets.routes.for_account(&account.name),
+            feed_start_seq: AtomicU64::new(0),
             has_sessions: AtomicBool::new(self.streams.is_clustered()),
-            away: AtomicU64::new(0),
+            offline_sessions: AtomicU64::new(0),
             last_heartbeats: Mutex::default(),
         });
-        match self.say_alive(&shelf.sessions).await {
+        match self.write_heartbeat(&account_streams.sessions).await {
             // Continue despite full storage, since session maintenance is what frees space.
             Ok(()) | Err(Error::AccountResourcesExceeded | Error::InsufficientResources) => {}
             Err(error) => return Err(error),
         }
         if self.has_sessions(&account.name).await? {
-            shelf.has_sessions.store(true, Ordering::Relaxed);
+            account_streams.has_sessions.store(true, Ordering::Relaxed);
         }
-        let from = self.end_when_there(&account.name).await? + 1;
-        shelf.fed_from.store(from, Ordering::Relaxed);
-        let let_go = LetGo {
+        let from = self.wait_for_last_seq(&account.name).await? + 1;
+        account_streams.feed_start_seq.store(from, Ordering::Relaxed);
+        let takeover_tap = TakeoverTap {
             node: Arc::clone(&self.node),
-            start: self.start,
+            process_id: self.process_id,
             connections: self.tickets.connections,
         };
-        account.add_tap(takeover::SUBJECT, Arc::new(let_go));
-        let lives = expiry::live(Arc::downgrade(self), Arc::downgrade(&shelf));
-        self.runtime.spawn(lives);
-        self.runtime
-            .spawn(feed::run(Arc::downgrade(self), Arc::clone(&shelf), from));
-        let mut shelves = self.shelves.lock();
-        shelves.insert(account.name.as_str().into(), Arc::clone(&shelf));
-        self.runtime
-            .spawn(maintenance::run(Arc::downgrade(self), Arc::downgrade(&shelf)));
-        Ok(shelf)
+        account.add_tap(takeover::SUBJECT, Arc::new(takeover_tap));
+        let heartbeats = expiry::send_heartbeats(Arc::downgrade(self), Arc::downgrade(&account_streams));
+        self.runtime.spawn(heartbeats);
+        self.runtime.spawn(feed::run(
+            Arc::downgrade(self),
+            Arc::clone(&account_streams),
+            from,
+        ));
+        let mut accounts = self.accounts.lock();
+        accounts.insert(account.name.as_str().into(), Arc::clone(&account_streams));
+        self.runtime.spawn(maintenance::run(
+            Arc::downgrade(self),
+            Arc::downgrade(&account_streams),
+        ));
+        Ok(account_streams)
     }
 
     /// The last sequence of the message stream. Retries, because the local replica of a new stream may appear slightly later.
-    async fn end_when_there(&self, account: &str) -> Result<u64, Error> {
-        let until = tokio::time::Instant::now() + PATIENCE;
+    async fn wait_for_last_seq(&self, account: &str) -> Result<u64, Error> {
+        let deadline = tokio::time::Instant::now() + STREAM_READY_TIMEOUT;
         loop {
-            match self.end_of(account, &MESSAGES).await {
-                Err(Error::NotAvailable | Error::StreamNotFound) if tokio::time::Instant::now() < until => {
+            match self.last_seq_of(account, &MESSAGES).await {
+                Err(Error::NotAvailable | Error::StreamNotFound)
+                    if tokio::time::Instant::now() < deadline =>
+                {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
                 end => return end,
@@ -290,16 +300,20 @@ impl Store {
         }
     }
 
-    pub async fn stream(&self, account: &str, kept: &Kept) -> Result<StreamRef, Error> {
+    pub async fn ensure_stream(&self, account: &str, stream: &InternalStream) -> Result<StreamRef, Error> {
         let config = StreamConfig {
-            name: kept.name.into(),
-            subjects: vec![format!("{}>", kept.prefix).into()],
-            max_msgs_per_subject: i64::from(kept.is_last),
-            duplicate_window_ns: if kept.is_last { 0 } else { DUPLICATE_WINDOW_NS },
+            name: stream.name.into(),
+            subjects: vec![format!("{}>", stream.prefix).into()],
+            max_msgs_per_subject: i64::from(stream.keeps_last_only),
+            duplicate_window_ns: if stream.keeps_last_only {
+                0
+            } else {
+                DUPLICATE_WINDOW_NS
+            },
             allow_direct: true,
             ..StreamConfig::default()
         };
-        self.streams.provide(account, &config).await
+        self.streams.get_or_create(account, &config).await
     }
 
     /// Publishes to an internal stream, and waits for the outcome.
@@ -311,11 +325,11 @@ impl Store {
         conditions: Conditions<'_>,
     ) -> Result<Stored, Error> {
         let outcome = {
-            let mut batch = PublishBatch::of(FrontId::MQTT);
+            let mut batch = PublishBatch::for_front(FrontId::MQTT);
             let bytes = subject.len() + headers.len() + payload.len();
-            let mut publishing = begin(&mut batch, stream, subject, bytes, &conditions)?;
+            let mut publishing = begin_publish(&mut batch, stream, subject, bytes, &conditions)?;
             let message = message(subject, headers, payload, conditions);
-            let (ticket, outcome) = self.tickets.take();
+            let (ticket, outcome) = self.tickets.issue();
             publishing.push(&message, &ticket.encode());
             batch.send();
             outcome

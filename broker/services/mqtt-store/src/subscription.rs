@@ -1,6 +1,6 @@
 //! A subscription's options, and the subjects of its filter.
 
-use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_core::{address, subject};
 use wire_mqtt::{QoS, shared};
 
@@ -11,11 +11,11 @@ pub struct Options {
     pub no_local: bool,
     pub retain_as_published: bool,
     /// Whether the filter starts with a wildcard, and so matches no topic that starts with `$`.
-    pub is_wild: bool,
+    pub starts_with_wildcard: bool,
     /// Marks the entry for `a` that the filter `a/#` needs in addition to `a.>`.
-    pub is_above: bool,
+    pub is_parent_level: bool,
     /// Set if the filter is `a/#` and the client is not permitted to subscribe to `a` itself.
-    pub is_below: bool,
+    pub excludes_parent: bool,
     /// 0 if there is none.
     pub subscription_id: u32,
 }
@@ -26,9 +26,9 @@ impl Options {
         self.qos as u8
             | u8::from(self.no_local) << 2
             | u8::from(self.retain_as_published) << 3
-            | u8::from(self.is_wild) << 4
-            | u8::from(self.is_above) << 5
-            | u8::from(self.is_below) << 6
+            | u8::from(self.starts_with_wildcard) << 4
+            | u8::from(self.is_parent_level) << 5
+            | u8::from(self.excludes_parent) << 6
     }
 
     #[inline]
@@ -37,17 +37,17 @@ impl Options {
             qos: QoS::from_bits(bits & 3).unwrap_or_default(),
             no_local: bits & 4 != 0,
             retain_as_published: bits & 8 != 0,
-            is_wild: bits & 16 != 0,
-            is_above: bits & 32 != 0,
-            is_below: bits & 64 != 0,
+            starts_with_wildcard: bits & 16 != 0,
+            is_parent_level: bits & 32 != 0,
+            excludes_parent: bits & 64 != 0,
             subscription_id,
         }
     }
 
     /// Converts the subscription's topic filter to subject filters.
     pub fn subjects(self, filter: &str) -> Option<Subjects> {
-        let mut subjects = Subjects::of(filter, usize::MAX)?;
-        if self.is_below {
+        let mut subjects = Subjects::parse(filter, usize::MAX)?;
+        if self.excludes_parent {
             subjects.filters.truncate(1);
         }
         Some(subjects)
@@ -55,11 +55,11 @@ impl Options {
 
     /// The options under which `principal` may have the subscription: `a/#` may lose `a`. `None` if it may not.
     pub fn authorize(self, principal: &Principal, filter: &str) -> Option<Self> {
-        let Subjects { group, filters } = Subjects::of(filter, subject::MAX_TOKENS)?;
+        let Subjects { group, filters } = Subjects::parse(filter, subject::MAX_TOKENS)?;
         let group = group.as_deref();
         // One consumer serves all members of a share, so it cannot leave out what one of them is denied.
         let overlaps_deny = |filter: &Vec<u8>| {
-            group.is_some_and(|group| principal.denies_any_in_group(filter, group, Reach::Topics))
+            group.is_some_and(|group| principal.denies_any_in_group(filter, group, WildcardScope::Topics))
         };
         let mut allowed = filters
             .iter()
@@ -68,15 +68,15 @@ impl Options {
             return None;
         }
         Some(Self {
-            is_below: self.is_below || allowed.next() == Some(false),
+            excludes_parent: self.excludes_parent || allowed.next() == Some(false),
             ..self
         })
     }
 
     /// The options for the subscription's subject filter at `index`. The second one is the parent level of `#`.
-    pub fn at(self, index: usize) -> Self {
+    pub fn for_filter(self, index: usize) -> Self {
         Self {
-            is_above: index > 0,
+            is_parent_level: index > 0,
             ..self
         }
     }
@@ -95,7 +95,7 @@ impl Options {
     }
 
     #[inline]
-    pub fn of_id(id: &[u8]) -> Self {
+    pub fn from_id(id: &[u8]) -> Self {
         match id {
             [bits, a, b, c, d, ..] => Self::from_bits(*bits, u32::from_le_bytes([*a, *b, *c, *d])),
             _ => Self::default(),
@@ -113,7 +113,7 @@ pub struct Subjects {
 
 impl Subjects {
     /// Converts a topic filter. Returns `None` if it has too many levels.
-    pub fn of(filter: &str, max_levels: usize) -> Option<Self> {
+    pub fn parse(filter: &str, max_levels: usize) -> Option<Self> {
         let (group, filter) = match shared(filter) {
             Some((group, filter)) => (Some(group), filter),
             None => (None, filter),
@@ -121,19 +121,19 @@ impl Subjects {
         if filter.split('/').count() > max_levels {
             return None;
         }
-        let mut whole = Vec::with_capacity(filter.len());
-        let mut above = None;
+        let mut full = Vec::with_capacity(filter.len());
+        let mut parent = None;
         for (index, level) in filter.split('/').enumerate() {
             if level == "#" && index > 0 {
-                above = Some(whole.clone());
+                parent = Some(full.clone());
             }
             if index > 0 {
-                whole.push(subject::SEPARATOR);
+                full.push(subject::SEPARATOR);
             }
             match level {
-                "+" => whole.push(b'*'),
-                "#" => whole.push(b'>'),
-                level => address::to_token(level.as_bytes(), &mut whole),
+                "+" => full.push(b'*'),
+                "#" => full.push(b'>'),
+                level => address::to_token(level.as_bytes(), &mut full),
             }
         }
         let group = group.map(|group| {
@@ -143,12 +143,12 @@ impl Subjects {
         });
         Some(Self {
             group,
-            filters: [Some(whole), above].into_iter().flatten().collect(),
+            filters: [Some(full), parent].into_iter().flatten().collect(),
         })
     }
 }
 
-pub fn is_wild(filter: &str) -> bool {
+pub fn starts_with_wildcard(filter: &str) -> bool {
     let filter = shared(filter).map_or(filter, |(_, filter)| filter);
     filter.starts_with(['+', '#'])
 }
@@ -158,9 +158,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_are_subjects() {
+    fn topic_filters_convert_to_subjects() {
         let subjects = |filter| {
-            let subjects = Subjects::of(filter, 10).map(|subjects| subjects.filters);
+            let subjects = Subjects::parse(filter, 10).map(|subjects| subjects.filters);
             let text = |filter: Vec<u8>| String::from_utf8(filter).unwrap_or_default();
             subjects
                 .unwrap_or_default()
@@ -173,20 +173,20 @@ mod tests {
         assert_eq!(subjects("#"), [">"]);
         assert_eq!(subjects("/+"), ["%00.*"]);
         assert_eq!(subjects("$share/g/a/#"), ["a.>", "a"]);
-        assert!(Subjects::of("a/b/c/d/e/f/g/h/i/j/k", 10).is_none());
+        assert!(Subjects::parse("a/b/c/d/e/f/g/h/i/j/k", 10).is_none());
     }
 
     #[test]
-    fn options_come_back_from_the_id() {
+    fn options_round_trip_through_the_id() {
         let options = Options {
             qos: QoS::ExactlyOnce,
             no_local: true,
             retain_as_published: true,
-            is_wild: true,
-            is_above: true,
-            is_below: true,
+            starts_with_wildcard: true,
+            is_parent_level: true,
+            excludes_parent: true,
             subscription_id: 70_000,
         };
-        assert_eq!(Options::of_id(&options.id(b"a.>", None)), options);
+        assert_eq!(Options::from_id(&options.id(b"a.>", None)), options);
     }
 }

@@ -6,22 +6,22 @@ use mainstem_streams::table::{Mode, Page, Query, Remote, Schema, Table};
 use mainstem_streams::{Error, StoredMessage};
 
 use crate::record::text;
-use crate::remote::{Question, index_of};
-use crate::store::{Kept, Store};
+use crate::remote::{MqttPeerRequest, index_of};
+use crate::store::{InternalStream, Store};
 
 const REMOTE: Remote = Remote {
     request: |account, stream, query| {
-        Question::Look {
+        MqttPeerRequest::Read {
             account: account.into(),
-            kept: index_of(stream),
-            look: query.clone(),
+            stream_index: index_of(stream),
+            query: query.clone(),
         }
         .encode()
     },
     response: decode_page,
 };
 
-impl Kept {
+impl InternalStream {
     pub(crate) fn schema(&self) -> Schema {
         Schema {
             stream: self.name,
@@ -32,29 +32,29 @@ impl Kept {
 }
 
 impl Store {
-    pub fn table<'a>(&'a self, account: &'a str, kept: &Kept) -> Table<'a> {
-        kept.schema().of(&self.streams, account)
+    pub fn table<'a>(&'a self, account: &'a str, internal_stream: &InternalStream) -> Table<'a> {
+        internal_stream.schema().table(&self.streams, account)
     }
 
     /// The stream's last sequence, covering every write acknowledged before this call.
-    pub async fn end_of(&self, account: &str, kept: &Kept) -> Result<u64, Error> {
+    pub async fn last_seq_of(&self, account: &str, internal_stream: &InternalStream) -> Result<u64, Error> {
         let query = Query {
             mode: Mode::End,
             is_fresh: true,
             ..Query::default()
         };
-        Ok(self.table(account, kept).read(&query).await?.last_seq)
+        Ok(self.table(account, internal_stream).read(&query).await?.last_seq)
     }
 
     /// Sends a request to the stream's leader. Returns `None` if this node is the leader.
-    pub(crate) async fn ask(
+    pub(crate) async fn request_leader(
         &self,
         account: &str,
-        kept: &Kept,
-        question: &Question,
+        internal_stream: &InternalStream,
+        request: &MqttPeerRequest,
     ) -> Result<Option<Bytes>, Error> {
-        let stream = self.streams.look_up(account, kept.name).await?;
-        self.streams.ask_leader(&stream, question.encode()).await
+        let stream = self.streams.look_up(account, internal_stream.name).await?;
+        self.streams.call_leader(&stream, request.encode()).await
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn encode_query(query: &Query, out: &mut Vec<u8>) {
         .for_each(|subject| out.put_bytes(subject.as_bytes()));
     out.put_varint(query.from);
     out.put_varint(query.up_to);
-    out.put_varint(query.most as u64);
+    out.put_varint(query.limit as u64);
 }
 
 pub(crate) fn decode_query(reader: &mut Reader<'_>) -> Result<Query, Truncated> {
@@ -88,7 +88,7 @@ pub(crate) fn decode_query(reader: &mut Reader<'_>) -> Result<Query, Truncated> 
         subjects,
         from: reader.varint()?,
         up_to: reader.varint()?,
-        most: usize::try_from(reader.varint()?).map_err(|_| Truncated)?,
+        limit: usize::try_from(reader.varint()?).map_err(|_| Truncated)?,
         is_fresh: bits & 0x80 != 0,
     })
 }
@@ -102,7 +102,7 @@ pub(crate) fn encode_page(page: &Page) -> Bytes {
     let mut out = Vec::with_capacity(bytes + 32);
     out.put_varint(page.next);
     out.put_varint(page.last_seq);
-    out.put_u8(u8::from(page.is_cut));
+    out.put_u8(u8::from(page.has_more));
     out.put_varint(page.messages.len() as u64);
     for message in &page.messages {
         out.put_varint(message.seq);
@@ -114,17 +114,17 @@ pub(crate) fn encode_page(page: &Page) -> Bytes {
     out.into()
 }
 
-fn decode_page(answer: &Bytes) -> Result<Page, Truncated> {
-    let mut reader = Reader::new(answer);
+fn decode_page(response: &Bytes) -> Result<Page, Truncated> {
+    let mut reader = Reader::new(response);
     let (next, last_seq, is_cut) = (reader.varint()?, reader.varint()?, reader.u8()? != 0);
     let mut messages = Vec::new();
     for _ in 0..reader.varint()? {
         messages.push(StoredMessage {
             seq: reader.varint()?,
             timestamp_ns: reader.u64()?,
-            subject: answer.slice_ref(reader.bytes()?),
-            headers: answer.slice_ref(reader.bytes()?),
-            payload: answer.slice_ref(reader.bytes()?),
+            subject: response.slice_ref(reader.bytes()?),
+            headers: response.slice_ref(reader.bytes()?),
+            payload: response.slice_ref(reader.bytes()?),
             last_seq: 0,
             pending: 0,
         });
@@ -133,7 +133,7 @@ fn decode_page(answer: &Bytes) -> Result<Page, Truncated> {
         messages,
         next,
         last_seq,
-        is_cut,
+        has_more: is_cut,
     })
 }
 
@@ -162,7 +162,7 @@ mod tests {
                 messages: messages.into_iter().map(message).collect(),
                 next: numbers.0,
                 last_seq: numbers.1,
-                is_cut: numbers.2,
+                has_more: numbers.2,
             };
             let bytes = encode_page(&piece);
             prop_assert_eq!(decode_page(&bytes), Ok(piece));

@@ -11,32 +11,32 @@ use tokio::time::Instant;
 
 use crate::Connections;
 use crate::fence::Fence;
-use crate::store::{Known, Shelf, Store};
+use crate::store::{AccountStreams, Store, StoredSession};
 
 /// Subject of takeover requests between nodes.
 pub(crate) const SUBJECT: &[u8] = b"$MQTT.taken";
 /// Time limit for the old node to hand the session over. A dead node never does.
-pub const PATIENCE: Duration = Duration::from_secs(2);
-const LOOK: Duration = Duration::from_millis(10);
+pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a CONNECT waits for format 5 to be activated.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Closes this process's connections on a takeover request.
-pub(crate) struct LetGo {
+pub(crate) struct TakeoverTap {
     pub(crate) node: Arc<Node>,
     /// As [`Store::process_id`].
-    pub(crate) start: u64,
+    pub(crate) process_id: u64,
     pub(crate) connections: &'static dyn Connections,
 }
 
-impl Tap for LetGo {
+impl Tap for TakeoverTap {
     fn take(&self, _source: Source, run: &Run<'_>) {
         for entry in run.entries {
             let mut reader = Reader::new(run.body(entry));
-            let (Ok(start), Ok(conn)) = (reader.u64(), reader.u64()) else {
+            let (Ok(process_id), Ok(conn)) = (reader.u64(), reader.u64()) else {
                 continue;
             };
-            if start != self.start {
+            if process_id != self.process_id {
                 continue;
             }
             let connections = self.connections;
@@ -58,60 +58,76 @@ impl Store {
         account: &Arc<Account>,
         client_id: &str,
         user: &str,
-    ) -> Result<(Arc<Shelf>, Option<Known>), Error> {
-        let shelf = self.shelf(account).await?;
+    ) -> Result<(Arc<AccountStreams>, Option<StoredSession>), Error> {
+        let account_streams = self.account_streams(account).await?;
         // Record extensions, fences and the writers of retained values need format 5. A session also works without them.
-        let _ = tokio::time::timeout(ACTIVATION_TIMEOUT, self.streams.level_5()).await;
-        match self.call_back(&shelf, client_id, user).await {
+        let _ = tokio::time::timeout(ACTIVATION_TIMEOUT, self.streams.require_format_5()).await;
+        match self.take_over_session(&account_streams, client_id, user).await {
             Err(Error::StreamNotFound) => {
-                self.forget_shelf(&account.name);
+                self.invalidate_account_streams(&account.name);
                 Err(Error::NotAvailable)
             }
-            known => {
-                let mut known = known?;
-                if let Some(known) = &mut known {
-                    self.shorten_now(&account.name, &mut known.record).await;
+            stored => {
+                let mut stored = stored?;
+                if let Some(stored) = &mut stored {
+                    self.limit_backlog_on_resume(&account.name, &mut stored.record)
+                        .await;
                 }
-                Ok((shelf, known))
+                Ok((account_streams, stored))
             }
         }
     }
 
     /// Loads a client's session after its current node has handed it over, or fences that connection on timeout. Another user's
     /// session is not taken over.
-    async fn call_back(&self, shelf: &Shelf, client_id: &str, user: &str) -> Result<Option<Known>, Error> {
+    async fn take_over_session(
+        &self,
+        account_streams: &AccountStreams,
+        client_id: &str,
+        user: &str,
+    ) -> Result<Option<StoredSession>, Error> {
         let started = Instant::now();
-        let known = self.known(shelf, client_id).await?;
-        let own = known.as_ref().filter(|known| *known.record.user == *user);
-        let Some(there) = own.map(|known| (known.record.attached, known.record.conn)) else {
-            return Ok(known);
+        let stored = self.load_session(account_streams, client_id).await?;
+        let same_user = stored.as_ref().filter(|stored| *stored.record.user == *user);
+        let Some(attachment) = same_user.map(|stored| (stored.record.attached_process, stored.record.conn))
+        else {
+            return Ok(stored);
         };
         // A stopping node records no connection, having already released the session.
-        if there.0 == 0 || there.1 == 0 || (there.0 != self.start && !self.streams.is_clustered()) {
-            return Ok(known);
+        if attachment.0 == 0
+            || attachment.1 == 0
+            || (attachment.0 != self.process_id && !self.streams.is_clustered())
+        {
+            return Ok(stored);
         }
         // The lookup has already waited for this node's old connection.
-        if there.0 == self.start && started.elapsed() >= PATIENCE {
-            return Fence::of(self, there).raise(self, shelf).await.map(|()| known);
+        if attachment.0 == self.process_id && started.elapsed() >= HANDOVER_TIMEOUT {
+            return Fence::of(self, attachment)
+                .raise(self, account_streams)
+                .await
+                .map(|()| stored);
         }
         let mut payload = Vec::new();
-        payload.put_u64(there.0);
-        payload.put_u64(there.1);
-        let mut injection = Injection::new(&shelf.account).captured();
+        payload.put_u64(attachment.0);
+        payload.put_u64(attachment.1);
+        let mut injection = Injection::new(&account_streams.account).captured();
         injection.push(SUBJECT, SUBJECT, b"", b"", &payload);
         self.node.inject(injection);
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + HANDOVER_TIMEOUT;
         loop {
-            tokio::time::sleep(LOOK).await;
-            let known = self.known(shelf, client_id).await?;
-            let is_there = known
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let stored = self.load_session(account_streams, client_id).await?;
+            let is_still_attached = stored
                 .as_ref()
-                .is_some_and(|known| (known.record.attached, known.record.conn) == there);
-            if !is_there {
-                return Ok(known);
+                .is_some_and(|stored| (stored.record.attached_process, stored.record.conn) == attachment);
+            if !is_still_attached {
+                return Ok(stored);
             }
-            if Instant::now() >= until {
-                return Fence::of(self, there).raise(self, shelf).await.map(|()| known);
+            if Instant::now() >= deadline {
+                return Fence::of(self, attachment)
+                    .raise(self, account_streams)
+                    .await
+                    .map(|()| stored);
             }
         }
     }

@@ -42,7 +42,7 @@ impl Authorized {
             payload: &self.0.payload,
             id,
             at_least_once: self.0.qos != QoS::AtMostOnce,
-            may_be_set_aside: true,
+            may_quarantine: true,
             ..Message::default()
         }
     }

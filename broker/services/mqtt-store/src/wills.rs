@@ -10,7 +10,7 @@ use wire_mqtt::QoS;
 
 use crate::publish;
 use crate::record::Record;
-use crate::store::{RETAINED, SESSIONS, Shelf, Store, session_client_id};
+use crate::store::{AccountStreams, RETAINED, SESSIONS, Store, session_client_id};
 use crate::will::{Authorized, Will};
 
 /// Time limit for retrying a full or unavailable destination. It is within the other destinations' default duplicate window.
@@ -18,7 +18,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The subject and sequence of the session record that holds a will.
-type Holder<'a> = (&'a [u8], u64);
+type RecordRef<'a> = (&'a [u8], u64);
 
 fn retained_subject(will: &Will) -> String {
     format!("{}{}", RETAINED.prefix, String::from_utf8_lossy(&will.subject()))
@@ -26,34 +26,42 @@ fn retained_subject(will: &Will) -> String {
 
 impl Store {
     /// Publishes the will of a stored session, if its user is still authorized. Returns false if it must be retried.
-    pub(crate) async fn announce_stored(
+    pub(crate) async fn publish_stored_will(
         &self,
-        shelf: &Shelf,
+        account_streams: &AccountStreams,
         session: &StoredMessage,
         record: &Record,
     ) -> bool {
         let client_id = session_client_id(&session.subject)
             .or_else(|| record.extension.client_id.as_deref().map(Into::into));
         let will = record.will.clone().and_then(|will| {
-            will.authorize(&self.access, &shelf.account, &record.user, client_id.as_deref())
+            will.authorize(
+                &self.access,
+                &account_streams.account,
+                &record.user,
+                client_id.as_deref(),
+            )
         });
         let Some(will) = will else { return true };
-        let holder = (&session.subject[..], session.seq);
+        let record_ref = (&session.subject[..], session.seq);
         // After one conflict the checks are repeated but the write is unconditional: many wills may share a topic.
         for is_conditional in [true, false] {
-            let last_seq = match self.seq_to_replace(shelf, session, record).await {
+            let last_seq = match self.seq_to_replace(account_streams, session, record).await {
                 Ok(Some(seq)) => seq,
                 Ok(None) => return true,
                 Err(_) => return false,
             };
-            if self.is_replaced(shelf, holder).await != Ok(false) {
+            if self.is_replaced(account_streams, record_ref).await != Ok(false) {
                 return false;
             }
             let conditions = Conditions {
                 expected_last_subject_seq: is_conditional.then_some(last_seq),
                 ..Conditions::default()
             };
-            match self.announce(shelf, &will, holder, conditions).await {
+            match self
+                .publish_will(account_streams, &will, record_ref, conditions)
+                .await
+            {
                 Err(Error::WrongLastSequence { .. }) => {}
                 result => return result.is_ok(),
             }
@@ -65,7 +73,7 @@ impl Store {
     /// held the will back, and a client has retained a newer value since.
     pub(crate) async fn seq_to_replace(
         &self,
-        shelf: &Shelf,
+        account_streams: &AccountStreams,
         session: &StoredMessage,
         record: &Record,
     ) -> Result<Option<u64>, Error> {
@@ -73,18 +81,23 @@ impl Store {
             return Ok(Some(0));
         };
         let Some(value) = self
-            .table(&shelf.account.name, &RETAINED)
+            .table(&account_streams.account.name, &RETAINED)
             .get(&retained_subject(will))
             .await?
         else {
             return Ok(Some(0));
         };
-        let was_held = record.attached != 0 || record.conn != 0 || record.detached_ms < self.started_ms;
-        let last_heartbeat_ns = shelf.last_heartbeats.lock().get(&record.attached).copied();
+        let was_delayed =
+            record.attached_process != 0 || record.conn != 0 || record.detached_ms < self.started_ms;
+        let last_heartbeat_ns = account_streams
+            .last_heartbeats
+            .lock()
+            .get(&record.attached_process)
+            .copied();
         // A value written through the failed process predates the failure, whatever its timestamp.
         let is_newer = value.timestamp_ns > session.timestamp_ns.max(last_heartbeat_ns.unwrap_or(0))
-            && publish::writer(&value.headers).is_some_and(|process| process != record.attached);
-        if was_held && is_newer {
+            && publish::writer(&value.headers).is_some_and(|process| process != record.attached_process);
+        if was_delayed && is_newer {
             tracing::info!(
                 "MQTT will to {:?} discarded: a newer value is retained",
                 will.topic
@@ -94,9 +107,13 @@ impl Store {
         Ok(Some(value.seq))
     }
 
-    async fn is_replaced(&self, shelf: &Shelf, (subject, seq): Holder<'_>) -> Result<bool, Error> {
+    async fn is_replaced(
+        &self,
+        account_streams: &AccountStreams,
+        (subject, seq): RecordRef<'_>,
+    ) -> Result<bool, Error> {
         let row = self
-            .table(&shelf.account.name, &SESSIONS)
+            .table(&account_streams.account.name, &SESSIONS)
             .get(&String::from_utf8_lossy(subject))
             .await?;
         Ok(row.is_some_and(|row| row.seq > seq))
@@ -106,27 +123,27 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::WrongLastSequence`]: the conditions do not hold, and nothing was published. Any other error requires a retry.
-    pub async fn announce(
+    pub async fn publish_will(
         &self,
-        shelf: &Shelf,
+        account_streams: &AccountStreams,
         authorized: &Authorized,
-        holder: Holder<'_>,
+        record_ref: RecordRef<'_>,
         conditions: Conditions<'_>,
     ) -> Result<(), Error> {
         let (will, deadline) = (authorized.will(), Instant::now() + RETRY_TIMEOUT);
         // Any other node that publishes this will uses the same deduplication ID.
-        let (subject, id) = (will.subject(), format!("mqtt-will/{}", holder.1));
+        let (subject, id) = (will.subject(), format!("mqtt-will/{}", record_ref.1));
         let message = authorized.message(&subject, id.as_bytes());
         // Retain first, so that a client that sees the will and then subscribes also gets the retained value.
-        let mut retained = self.retain_will(shelf, will, conditions).await;
+        let mut retained = self.retain_will(account_streams, will, conditions).await;
         while retained.as_ref().is_err_and(is_transient) && Instant::now() < deadline {
             sleep(RETRY_DELAY).await;
-            retained = self.retain_will(shelf, will, conditions).await;
+            retained = self.retain_will(account_streams, will, conditions).await;
         }
         if let Err(Error::WrongLastSequence { .. }) = retained {
             return retained;
         }
-        let mut publication = shelf.routes.send(&message);
+        let mut publication = account_streams.routes.send(&message);
         let mut stored = match will.qos {
             QoS::AtMostOnce => Ok(()),
             _ => publication.stored().await,
@@ -134,8 +151,8 @@ impl Store {
         publication.publish_live();
         while stored.as_ref().is_err_and(|error| !is_permanent(error)) && Instant::now() < deadline {
             sleep(RETRY_DELAY).await;
-            match self.is_replaced(shelf, holder).await {
-                Ok(false) => stored = shelf.routes.send(&message).stored().await,
+            match self.is_replaced(account_streams, record_ref).await {
+                Ok(false) => stored = account_streams.routes.send(&message).stored().await,
                 // The client has reconnected, and the will would now follow its newer messages.
                 Ok(true) => break,
                 Err(_) => {}
@@ -144,19 +161,24 @@ impl Store {
         let Err(error) = stored.and(retained) else {
             return Ok(());
         };
-        publish::set_aside(
-            &shelf.routes,
-            &session_client_id(holder.0).unwrap_or_default(),
+        publish::quarantine(
+            &account_streams.routes,
+            &session_client_id(record_ref.0).unwrap_or_default(),
             message,
             &error,
         )
         .await
     }
 
-    async fn retain_will(&self, shelf: &Shelf, will: &Will, conditions: Conditions<'_>) -> Result<(), Error> {
+    async fn retain_will(
+        &self,
+        account_streams: &AccountStreams,
+        will: &Will,
+        conditions: Conditions<'_>,
+    ) -> Result<(), Error> {
         if will.retain {
             self.publish(
-                &shelf.retained,
+                &account_streams.retained,
                 retained_subject(will).as_bytes(),
                 (&will.headers, &will.payload),
                 conditions,

@@ -6,8 +6,8 @@ use std::fmt;
 use mainstem_streams::config::Metadata;
 use serde_json::Value as Json;
 
-use crate::logs::interval_ns;
 use crate::priorities::MAX_PRIORITY;
+use crate::stream_queues::interval_ns;
 
 /// An argument's value. All integer types map to `i64`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -52,17 +52,17 @@ pub enum ArgumentError {
         wanted: &'static str,
     },
     #[error("invalid arg '{name}': requires '{needed}'")]
-    Alone {
+    MissingPrerequisite {
         name: &'static str,
         needed: &'static str,
     },
     #[error("invalid arg '{0}' for a queue of type stream")]
-    NotOfStreams(&'static str),
+    InvalidForStream(&'static str),
 }
 
 /// A queue exists with different arguments.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("inequivalent arg '{name}' for queue '{queue}': received {} but current is {}", shown(.received), shown(.current))]
+#[error("inequivalent arg '{name}' for queue '{queue}': received {} but current is {}", describe_value(.received), describe_value(.current))]
 pub struct Inequivalent {
     pub queue: Box<str>,
     pub name: &'static str,
@@ -70,7 +70,7 @@ pub struct Inequivalent {
     pub current: Option<Value>,
 }
 
-fn shown(value: &Option<Value>) -> String {
+fn describe_value(value: &Option<Value>) -> String {
     match value {
         Some(value) => format!("the value '{value}'"),
         None => "none".to_owned(),
@@ -79,7 +79,7 @@ fn shown(value: &Option<Value>) -> String {
 
 /// The type and allowed values of an argument.
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum ArgumentType {
     Text,
     OneOf(&'static [&'static str], &'static str),
     Integer(i64, i64, &'static str),
@@ -87,75 +87,78 @@ enum Kind {
     Interval,
 }
 
-const COUNT: Kind = Kind::Integer(0, i64::MAX, "a number of at least 0");
-const SIZE: Kind = Kind::Integer(1, i64::MAX, "a number of at least 1");
+const NON_NEGATIVE: ArgumentType = ArgumentType::Integer(0, i64::MAX, "a number of at least 0");
+const POSITIVE: ArgumentType = ArgumentType::Integer(1, i64::MAX, "a number of at least 1");
 
 /// All known arguments, sorted by name. Those that select RabbitMQ's storage options are accepted but have no effect.
-const KNOWN: [(&str, Kind); 25] = [
-    (CONSUMER_TIMEOUT, SIZE),
-    (DEAD_LETTER_EXCHANGE, Kind::Text),
-    (DEAD_LETTER_ROUTING_KEY, Kind::Text),
+const KNOWN_ARGUMENTS: [(&str, ArgumentType); 25] = [
+    (CONSUMER_TIMEOUT, POSITIVE),
+    (DEAD_LETTER_EXCHANGE, ArgumentType::Text),
+    (DEAD_LETTER_ROUTING_KEY, ArgumentType::Text),
     (
         "x-dead-letter-strategy",
-        Kind::OneOf(
+        ArgumentType::OneOf(
             &["at-most-once", "at-least-once"],
             "at-most-once or at-least-once",
         ),
     ),
     (
         DELIVERY_LIMIT,
-        Kind::Integer(-1, u32::MAX as i64, "a number of at least 0, or -1 for none"),
+        ArgumentType::Integer(-1, u32::MAX as i64, "a number of at least 0, or -1 for none"),
     ),
     (
         "x-expires",
-        Kind::Integer(1, i64::MAX, "a number of milliseconds, at least 1"),
+        ArgumentType::Integer(1, i64::MAX, "a number of milliseconds, at least 1"),
     ),
-    ("x-initial-cluster-size", SIZE),
-    (MAX_AGE, Kind::Interval),
-    ("x-max-in-memory-bytes", COUNT),
-    ("x-max-in-memory-length", COUNT),
-    ("x-max-length", COUNT),
-    ("x-max-length-bytes", COUNT),
-    (MAX_PRIORITY, Kind::Integer(0, 255, "a number from 0 to 255")),
+    ("x-initial-cluster-size", POSITIVE),
+    (MAX_AGE, ArgumentType::Interval),
+    ("x-max-in-memory-bytes", NON_NEGATIVE),
+    ("x-max-in-memory-length", NON_NEGATIVE),
+    ("x-max-length", NON_NEGATIVE),
+    ("x-max-length-bytes", NON_NEGATIVE),
+    (
+        MAX_PRIORITY,
+        ArgumentType::Integer(0, 255, "a number from 0 to 255"),
+    ),
     (
         "x-message-ttl",
-        Kind::Integer(0, i64::MAX, "a number of milliseconds, at least 0"),
+        ArgumentType::Integer(0, i64::MAX, "a number of milliseconds, at least 0"),
     ),
     (
         "x-overflow",
-        Kind::OneOf(
-            &["drop-head", "reject-publish", REFUSED_TO_DLX],
+        ArgumentType::OneOf(
+            &["drop-head", "reject-publish", REJECT_PUBLISH_DLX],
             "drop-head, reject-publish or reject-publish-dlx",
         ),
     ),
     (
         "x-queue-leader-locator",
-        Kind::OneOf(&["client-local", "balanced"], "client-local or balanced"),
+        ArgumentType::OneOf(&["client-local", "balanced"], "client-local or balanced"),
     ),
-    ("x-queue-master-locator", Kind::Text),
+    ("x-queue-master-locator", ArgumentType::Text),
     (
         "x-queue-mode",
-        Kind::OneOf(&["default", "lazy"], "default or lazy"),
+        ArgumentType::OneOf(&["default", "lazy"], "default or lazy"),
     ),
     (
         QUEUE_TYPE,
-        Kind::OneOf(&[CLASSIC, QUORUM, STREAM], "classic, quorum or stream"),
+        ArgumentType::OneOf(&[CLASSIC, QUORUM, STREAM], "classic, quorum or stream"),
     ),
-    ("x-queue-version", Kind::Integer(1, 2, "1 or 2")),
-    ("x-quorum-initial-group-size", SIZE),
-    ("x-quorum-target-group-size", SIZE),
-    ("x-single-active-consumer", Kind::Boolean),
+    ("x-queue-version", ArgumentType::Integer(1, 2, "1 or 2")),
+    ("x-quorum-initial-group-size", POSITIVE),
+    ("x-quorum-target-group-size", POSITIVE),
+    ("x-single-active-consumer", ArgumentType::Boolean),
     (
         "x-stream-filter-size-bytes",
-        Kind::Integer(16, 255, "a number from 16 to 255"),
+        ArgumentType::Integer(16, 255, "a number from 16 to 255"),
     ),
-    ("x-stream-max-segment-size-bytes", COUNT),
+    ("x-stream-max-segment-size-bytes", NON_NEGATIVE),
 ];
 
 pub(crate) const DEAD_LETTER_EXCHANGE: &str = "x-dead-letter-exchange";
 pub(crate) const DEAD_LETTER_ROUTING_KEY: &str = "x-dead-letter-routing-key";
 /// The overflow mode that rejects new messages and dead-letters them.
-pub(crate) const REFUSED_TO_DLX: &str = "reject-publish-dlx";
+pub(crate) const REJECT_PUBLISH_DLX: &str = "reject-publish-dlx";
 pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 pub(crate) const DELIVERY_LIMIT: &str = "x-delivery-limit";
 pub(crate) const MAX_AGE: &str = "x-max-age";
@@ -164,7 +167,7 @@ pub(crate) const QUORUM: &str = "quorum";
 const CLASSIC: &str = "classic";
 const STREAM: &str = "stream";
 /// Arguments that are invalid for stream queues, where consuming removes nothing.
-const NOT_OF_STREAMS: [&str; 9] = [
+const INVALID_FOR_STREAMS: [&str; 9] = [
     DEAD_LETTER_EXCHANGE,
     DELIVERY_LIMIT,
     "x-expires",
@@ -176,34 +179,36 @@ const NOT_OF_STREAMS: [&str; 9] = [
     "x-dead-letter-strategy",
 ];
 
-fn known(name: &str) -> Option<&'static (&'static str, Kind)> {
-    let at = KNOWN.binary_search_by_key(&name, |(name, ..)| name).ok()?;
-    KNOWN.get(at)
+fn known(name: &str) -> Option<&'static (&'static str, ArgumentType)> {
+    let at = KNOWN_ARGUMENTS
+        .binary_search_by_key(&name, |(name, ..)| name)
+        .ok()?;
+    KNOWN_ARGUMENTS.get(at)
 }
 
-impl Kind {
-    fn takes(self, value: &Value) -> bool {
+impl ArgumentType {
+    fn accepts(self, value: &Value) -> bool {
         match (self, value) {
             (Self::Text, Value::Text(_)) | (Self::Boolean, Value::Boolean(_)) => true,
             (Self::OneOf(texts, _), Value::Text(text)) => texts.contains(&&**text),
-            (Self::Integer(least, most, _), Value::Integer(integer)) => (least..=most).contains(integer),
+            (Self::Integer(min, max, _), Value::Integer(integer)) => (min..=max).contains(integer),
             (Self::Interval, Value::Text(text)) => interval_ns(text).is_some(),
             _ => false,
         }
     }
 
     /// Parses `text` as this type. Unparsable input is returned as `Value::Text`.
-    fn read(self, text: &str) -> Value {
+    fn parse(self, text: &str) -> Value {
         let text = text.trim();
-        let read = match self {
+        let parse = match self {
             Self::Text | Self::OneOf(..) | Self::Interval => None,
             Self::Integer(..) => text.parse().ok().map(Value::Integer),
             Self::Boolean => text.to_ascii_lowercase().parse().ok().map(Value::Boolean),
         };
-        read.unwrap_or_else(|| Value::Text(text.into()))
+        parse.unwrap_or_else(|| Value::Text(text.into()))
     }
 
-    fn wanted(self) -> &'static str {
+    fn expectation(self) -> &'static str {
         match self {
             Self::Text => "a string",
             Self::OneOf(_, wanted) | Self::Integer(_, _, wanted) => wanted,
@@ -232,21 +237,24 @@ impl Arguments {
         let has = |name| arguments.0.contains_key(name);
         if has(DEAD_LETTER_ROUTING_KEY) && !has(DEAD_LETTER_EXCHANGE) {
             let (name, needed) = (DEAD_LETTER_ROUTING_KEY, DEAD_LETTER_EXCHANGE);
-            return Err(ArgumentError::Alone { name, needed });
+            return Err(ArgumentError::MissingPrerequisite { name, needed });
         }
         let is_stream = arguments.is_stream();
         if has(MAX_AGE) && !is_stream {
             let (name, needed) = (MAX_AGE, "x-queue-type: stream");
-            return Err(ArgumentError::Alone { name, needed });
+            return Err(ArgumentError::MissingPrerequisite { name, needed });
         }
-        if let Some(name) = NOT_OF_STREAMS.into_iter().find(|name| is_stream && has(name)) {
-            return Err(ArgumentError::NotOfStreams(name));
+        if let Some(name) = INVALID_FOR_STREAMS
+            .into_iter()
+            .find(|name| is_stream && has(name))
+        {
+            return Err(ArgumentError::InvalidForStream(name));
         }
         // The stream would treat 0 as unlimited.
-        let nothing = ["x-max-length", "x-max-length-bytes"]
+        let zero_limit = ["x-max-length", "x-max-length-bytes"]
             .into_iter()
             .find(|name| arguments.refuses_new() && arguments.get(name) == Some(Value::Integer(0)));
-        match nothing {
+        match zero_limit {
             None => Ok(arguments),
             Some(name) => Err(ArgumentError::Invalid {
                 name,
@@ -264,8 +272,8 @@ impl Arguments {
         for (name, value) in given {
             let unknown = || ArgumentError::Unknown(name.as_ref().into());
             let &(name, kind) = known(name.as_ref()).ok_or_else(unknown)?;
-            if !kind.takes(&value) {
-                let (received, wanted) = (value, kind.wanted());
+            if !kind.accepts(&value) {
+                let (received, wanted) = (value, kind.expectation());
                 return Err(ArgumentError::Invalid {
                     name,
                     received,
@@ -276,7 +284,7 @@ impl Arguments {
         }
         if let Some(key) = arguments
             .text(DEAD_LETTER_ROUTING_KEY)
-            .filter(|key| key.len() > wire_amqp::MAX_SHORT_BYTES)
+            .filter(|key| key.len() > wire_amqp::MAX_SHORT_STRING_BYTES)
         {
             return Err(ArgumentError::Invalid {
                 name: DEAD_LETTER_ROUTING_KEY,
@@ -291,12 +299,12 @@ impl Arguments {
     ///
     /// # Errors
     /// An argument is invalid.
-    pub fn of_headers<N: AsRef<str>, V: AsRef<str>>(
+    pub fn from_headers<N: AsRef<str>, V: AsRef<str>>(
         headers: impl IntoIterator<Item = (N, V)>,
     ) -> Result<Option<Self>, ArgumentError> {
         let arguments = headers.into_iter().filter_map(|(name, text)| {
             let (name, kind) = known(name.as_ref())?;
-            Some((*name, kind.read(text.as_ref())))
+            Some((*name, kind.parse(text.as_ref())))
         });
         let arguments = Self::new(arguments)?;
         Ok((!arguments.0.is_empty()).then_some(arguments))
@@ -308,12 +316,12 @@ impl Arguments {
     }
 
     /// Merges a policy's arguments. For numeric limits the smaller value wins; otherwise the queue's own argument does.
-    pub(crate) fn with(mut self, policy: Self) -> Self {
-        for (name, of_policy) in policy.0 {
-            let own = self.0.entry(name).or_insert_with(|| of_policy.clone());
-            if let (Value::Integer(own), Value::Integer(of_policy)) = (own, of_policy) {
+    pub(crate) fn merge_policy(mut self, policy: Self) -> Self {
+        for (name, policy_value) in policy.0 {
+            let own = self.0.entry(name).or_insert_with(|| policy_value.clone());
+            if let (Value::Integer(own), Value::Integer(policy_value)) = (own, policy_value) {
                 // A negative limit means unlimited.
-                *own = std::cmp::min_by_key(*own, of_policy, |limit| *limit as u64);
+                *own = std::cmp::min_by_key(*own, policy_value, |limit| *limit as u64);
             }
         }
         self
@@ -358,29 +366,29 @@ impl Arguments {
     }
 
     /// Returns `None` for a queue created before arguments were supported.
-    pub fn of_metadata(metadata: &Metadata) -> Option<Self> {
+    pub fn from_metadata(metadata: &Metadata) -> Option<Self> {
         metadata.get(QUEUE_TYPE)?;
-        Some(Self::of_texts(
+        Some(Self::from_strings(
             metadata.iter().map(|(name, text)| (&**name, &**text)),
         ))
     }
 
-    pub(crate) fn of_texts<'a>(texts: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+    pub(crate) fn from_strings<'a>(texts: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let texts = texts.into_iter().filter_map(|(name, text)| {
             let (name, kind) = known(name)?;
             // Users can edit stream metadata, so ignore invalid values.
-            Some((*name, kind.read(text))).filter(|(_, value)| kind.takes(value))
+            Some((*name, kind.parse(text))).filter(|(_, value)| kind.accepts(value))
         });
         Self(texts.collect())
     }
 
     /// Checks that a redeclaration with these arguments is equivalent to the queue's `current` ones.
-    pub(crate) fn check(&self, queue: &str, current: &Self) -> Result<(), Inequivalent> {
+    pub(crate) fn check_equivalent(&self, queue: &str, current: &Self) -> Result<(), Inequivalent> {
         // In RabbitMQ, quorum may have been the virtual host's default type.
         let is_default_type = !self.0.contains_key(QUEUE_TYPE) && !current.is_stream();
         let is_exempt = |name| name == CONSUMER_TIMEOUT || (name == QUEUE_TYPE && is_default_type);
         let names = || {
-            KNOWN
+            KNOWN_ARGUMENTS
                 .iter()
                 .map(|(name, ..)| *name)
                 .filter(|name| !is_exempt(*name))
@@ -411,12 +419,12 @@ mod tests {
     }
 
     #[test]
-    fn names_are_in_order() {
-        assert!(KNOWN.is_sorted_by_key(|(name, ..)| name));
+    fn known_arguments_are_sorted() {
+        assert!(KNOWN_ARGUMENTS.is_sorted_by_key(|(name, ..)| name));
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_argument() {
         let refused = |name: &str, value| Arguments::new([(name, value)]).unwrap_err().to_string();
         assert_eq!(refused("x-new", text("a")), "unknown arg 'x-new'");
         assert_eq!(
@@ -442,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_are_arguments_by_their_names() {
+    fn arguments_are_extracted_from_headers() {
         let headers = [
             ("kind", "book"),
             (QUEUE_TYPE, "quorum"),
@@ -452,28 +460,29 @@ mod tests {
             (QUEUE_TYPE, text("quorum")),
             ("x-queue-version", Value::Integer(2)),
         ];
-        assert_eq!(Arguments::of_headers(headers), Arguments::new(given).map(Some));
-        assert_eq!(Arguments::of_headers([("kind", "book")]), Ok(None));
-        assert!(Arguments::of_headers([("x-queue-version", "new")]).is_err());
+        assert_eq!(Arguments::from_headers(headers), Arguments::new(given).map(Some));
+        assert_eq!(Arguments::from_headers([("kind", "book")]), Ok(None));
+        assert!(Arguments::from_headers([("x-queue-version", "new")]).is_err());
     }
 
     #[test]
-    fn metadata_hold_them() {
+    fn arguments_round_trip_through_metadata() {
         let arguments = Arguments::new([("x-queue-version", Value::Integer(2))]).unwrap();
         let mut metadata = arguments.to_metadata();
         assert_eq!(metadata.get("x-queue-version").map(|value| &**value), Some("2"));
         metadata.insert("mine".into(), "x".into());
         metadata.insert("x-queue-mode".into(), "edited".into());
-        let found = Arguments::of_metadata(&metadata).unwrap();
-        assert_eq!(arguments.check("q", &found), Ok(()));
-        assert_eq!(Arguments::of_metadata(&Metadata::default()), None);
+        let found = Arguments::from_metadata(&metadata).unwrap();
+        assert_eq!(arguments.check_equivalent("q", &found), Ok(()));
+        assert_eq!(Arguments::from_metadata(&Metadata::default()), None);
     }
 
     #[test]
-    fn what_differs_is_named() {
+    fn inequivalence_error_names_the_argument() {
         let version = |version| Arguments::new([("x-queue-version", Value::Integer(version))]).unwrap();
-        let check =
-            |asked: &Arguments, current: &Arguments| asked.check("q", current).unwrap_err().to_string();
+        let check = |declared: &Arguments, current: &Arguments| {
+            declared.check_equivalent("q", current).unwrap_err().to_string()
+        };
         assert_eq!(
             check(&version(1), &version(2)),
             "inequivalent arg 'x-queue-version' for queue 'q': received the value '1' but current is the value '2'"
@@ -483,6 +492,6 @@ mod tests {
             "inequivalent arg 'x-queue-version' for queue 'q': received none but current is the value '2'"
         );
         let classic = Arguments::new([(QUEUE_TYPE, text(CLASSIC))]).unwrap();
-        assert_eq!(classic.check("q", &Arguments::default()), Ok(()));
+        assert_eq!(classic.check_equivalent("q", &Arguments::default()), Ok(()));
     }
 }

@@ -10,23 +10,23 @@ use parking_lot::MutexGuard;
 use tokio::time::{Instant, sleep};
 
 use crate::names;
-use crate::ownership::is_owner_there;
-use crate::queues::{Backend, CONSUMER, Queues, Wish};
+use crate::ownership::is_owner_connected;
+use crate::queues::{Backend, CONSUMER, QueueDeclaration, Queues};
 
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Extra checks allowed, because a consumer on another node may remain visible after it has left.
 const STALE_CHECKS: usize = 10;
 /// Consecutive checks that must find no consumer. A new leader learns of its consumers within half a second.
 const UNUSED_CHECKS: usize = 7;
 /// Checks in a row that must miss an exclusive queue's connection, in case its node is only reconnecting.
 const ORPHAN_CHECKS: usize = 30;
-const FAILOVER: Duration = Duration::from_secs(1);
+const FAILOVER_DELAY: Duration = Duration::from_secs(1);
 /// Consumer metadata that passes the time of an auto-delete queue's last declaration to the next leader.
 pub(crate) const DECLARED_KEY: &str = "mainstem.queue.declared_us";
 
 /// The subject that consumers of an auto-delete queue subscribe to, to keep it alive. The leader knows only the consumers that
 /// have a pending request or unacknowledged messages.
-pub fn keeper_subject(queue: &StreamRef) -> String {
+pub fn keepalive_subject(queue: &StreamRef) -> String {
     format!("$AMQP.keeps.{}", queue.id().0)
 }
 
@@ -37,12 +37,12 @@ pub(crate) fn clock_us() -> u64 {
 impl Backend {
     /// Deletes an auto-delete queue if the consumer that has just left was its last.
     pub fn consumer_left(&self, queue: &StreamRef) {
-        if !self.queues.life_of(queue).is_auto_delete {
+        if !self.queues.lifetime_of(queue).is_auto_delete {
             return;
         }
-        let mut departure = Some(
+        let mut pending_deletion = Some(
             self.queues
-                .departures
+                .pending_deletions
                 .begin(queue.account(), &names::name_of(queue)),
         );
         let (this, queue, left) = (self.clone(), queue.clone(), Instant::now());
@@ -64,10 +64,10 @@ impl Backend {
                 let best = left_us.entry(counts.leader).or_default();
                 *best = estimate.max(*best);
                 unused += 1;
-                if account.has_named_interest(keeper_subject(&queue).as_bytes()) {
+                if account.has_named_interest(keepalive_subject(&queue).as_bytes()) {
                     // The queue will probably stay, so declarations need not wait. The first check may still see a closing
                     // connection.
-                    departure.take_if(|_| check > 0);
+                    pending_deletion.take_if(|_| check > 0);
                     unused = 0;
                 } else if counts.readers > 0 {
                     // The leader may still count the consumer that has left.
@@ -79,7 +79,7 @@ impl Backend {
                     }
                     return;
                 }
-                sleep(PAUSE).await;
+                sleep(POLL_INTERVAL).await;
             }
         });
     }
@@ -89,22 +89,25 @@ impl Backend {
         let Ok(queue) = self.streams.find(account, &names::stream_of(name)) else {
             return;
         };
-        if self.queues.life_of(&queue).owner.as_deref() != Some(owner) {
+        if self.queues.lifetime_of(&queue).owner.as_deref() != Some(owner) {
             return;
         }
-        let (queues, departure) = (self.queues.clone(), self.queues.departures.begin(account, name));
+        let (queues, pending_deletion) = (
+            self.queues.clone(),
+            self.queues.pending_deletions.begin(account, name),
+        );
         self.runtime.spawn(async move {
             if let Err(error) = queues.expire(&queue).await {
                 tracing::warn!("failed to delete {queue:?} after its connection closed: {error}");
             }
-            drop(departure);
+            drop(pending_deletion);
         });
     }
 }
 
 impl Queues {
     /// When each auto-delete queue that this node leads was last declared, by [`clock_us`].
-    pub(crate) fn declared(&self) -> MutexGuard<'_, HashMap<StreamId, u64>> {
+    pub(crate) fn declaration_times(&self) -> MutexGuard<'_, HashMap<StreamId, u64>> {
         self.declared.lock()
     }
 
@@ -112,32 +115,36 @@ impl Queues {
     pub(crate) fn last_declared(&self, streams: &Streams, queue: &StreamRef) -> Option<u64> {
         let consumer = streams.consumer_config(queue.account(), queue.name(), CONSUMER);
         let stored = consumer.and_then(|config| config.metadata.get(DECLARED_KEY)?.parse().ok());
-        self.declared().get(&queue.id()).copied().max(stored)
+        self.declaration_times().get(&queue.id()).copied().max(stored)
     }
 
     /// Frees the name of an exclusive queue whose connection was lost with its node.
-    pub(crate) async fn reclaim(&self, account: &Account, wish: &Wish) -> Result<(), Error> {
+    pub(crate) async fn reclaim(
+        &self,
+        account: &Account,
+        declaration: &QueueDeclaration,
+    ) -> Result<(), Error> {
         let streams = self.streams()?;
-        let Ok(queue) = streams.find(&account.name, &names::stream_of(&wish.name)) else {
+        let Ok(queue) = streams.find(&account.name, &names::stream_of(&declaration.name)) else {
             return Ok(());
         };
         let Some(owner) = self
-            .life_of(&queue)
+            .lifetime_of(&queue)
             .owner
-            .filter(|owner| Some(owner) != wish.life.owner.as_ref())
+            .filter(|owner| Some(owner) != declaration.lifetime.owner.as_ref())
         else {
             return Ok(());
         };
-        let is_present = || is_owner_there(account, &owner);
+        let is_present = || is_owner_connected(account, &owner);
         if streams.is_clustered() && is_present() {
             // A client can fail over faster than this node notices the failure.
-            sleep(FAILOVER).await;
+            sleep(FAILOVER_DELAY).await;
         }
         for _ in 0..if streams.is_clustered() { ORPHAN_CHECKS } else { 1 } {
             if is_present() || streams.by_id(queue.id()).is_none() {
                 return Ok(());
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         // The leader may reach a node that this one does not.
         if self.counts(&queue).await.is_ok_and(|counts| counts.readers > 0) {
@@ -148,7 +155,7 @@ impl Queues {
     }
 
     /// Executes [`QueueCommand::Delete`](crate::commands::QueueCommand::Delete). Returns false if the queue is kept.
-    pub(crate) async fn delete_here(
+    pub(crate) async fn delete_on_leader(
         &self,
         account: &str,
         stream: &str,
@@ -160,20 +167,20 @@ impl Queues {
         let is_conditional = since_us.is_some_and(|since| since < u64::MAX);
         if is_conditional {
             // Fails unless this node leads the queue and has applied what earlier leaders stored.
-            self.count_here(account, stream).await?;
+            self.count_on_leader(account, stream).await?;
         }
         // A concurrent declaration is either seen here, or waits for the deletion.
-        let _deleting = self.departures.begin(account, stream);
+        let _deleting = self.pending_deletions.begin(account, stream);
         let is_declared = || is_conditional && self.last_declared(&streams, &current) >= since_us;
         if id.is_some_and(|id| id != current.id().0) || is_declared() {
             return Ok(false);
         }
         if is_conditional
             && streams.is_clustered()
-            && let Some(level) = streams.level_5().await?
+            && let Some(format) = streams.require_format_5().await?
         {
             // A new leader may accept a declaration before the deletion commits.
-            let intent = streams.prepare_deletion(&current, level).await?;
+            let intent = streams.prepare_deletion(&current, format).await?;
             streams.catch_up(account, stream).await?;
             if is_declared() {
                 return Ok(false);

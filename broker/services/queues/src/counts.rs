@@ -10,9 +10,9 @@ use mainstem_streams::{ConsumerInfo, InfoOptions, PurgeOptions, StreamRef};
 
 use crate::arguments::Arguments;
 use crate::cleanup::clock_us;
-use crate::inboxes::is_of_consumer;
-use crate::life::Life;
-use crate::orders::Order;
+use crate::commands::QueueCommand;
+use crate::inboxes::is_consumer_inbox;
+use crate::lifetime::Lifetime;
 use crate::queues::{CONSUMER, QueueError, Queues};
 use crate::{names, permissions, policies};
 
@@ -23,7 +23,7 @@ pub struct Counts {
     /// Consumers with a pending request or unacknowledged messages.
     pub readers: u64,
     /// Messages that are delivered but not acknowledged.
-    pub held: u64,
+    pub unacked: u64,
     /// Messages still in the queue that were delivered more than once.
     pub redelivered: u64,
     /// The leader's clock when it responded, in Unix microseconds; 0 if unknown.
@@ -37,12 +37,12 @@ impl Counts {
         let readers: HashSet<&Bytes> = info
             .readers
             .iter()
-            .filter(|inbox| is_of_consumer(inbox))
+            .filter(|inbox| is_consumer_inbox(inbox))
             .collect();
         Self {
             ready: info.num_pending + info.num_returned as u64,
             readers: readers.len() as u64,
-            held: info.num_ack_pending.saturating_sub(info.num_returned) as u64,
+            unacked: info.num_ack_pending.saturating_sub(info.num_returned) as u64,
             redelivered: info.num_redelivered as u64,
             clock_us: clock_us(),
             leader: 0,
@@ -52,28 +52,28 @@ impl Counts {
     pub fn add(&mut self, other: Self) {
         self.ready += other.ready;
         self.readers += other.readers;
-        self.held += other.held;
+        self.unacked += other.unacked;
         self.redelivered += other.redelivered;
     }
 
-    fn write(self) -> Bytes {
+    fn encode(self) -> Bytes {
         let mut out = Vec::new();
         out.put_varint(self.ready);
         out.put_varint(self.readers);
-        out.put_varint(self.held);
+        out.put_varint(self.unacked);
         out.put_varint(self.redelivered);
         out.put_varint(self.clock_us);
         out.put_varint(self.leader);
         out.into()
     }
 
-    fn read(bytes: &[u8]) -> Result<Self, Truncated> {
+    fn decode(bytes: &[u8]) -> Result<Self, Truncated> {
         let mut reader = Reader::new(bytes);
         Ok(Self {
             ready: reader.varint()?,
             readers: reader.varint()?,
             // Older nodes omit these fields.
-            held: reader.varint().unwrap_or_default(),
+            unacked: reader.varint().unwrap_or_default(),
             redelivered: reader.varint().unwrap_or_default(),
             clock_us: reader.varint().unwrap_or_default(),
             leader: reader.varint().unwrap_or_default(),
@@ -87,17 +87,17 @@ impl Queues {
     /// # Errors
     /// The queue was deleted or has no leader.
     pub async fn counts(&self, stream: &StreamRef) -> Result<Counts, Error> {
-        let answer = self.ask(stream, Order::Count).await?;
-        Counts::read(&answer).map_err(|_| Error::NotAvailable)
+        let response = self.call(stream, QueueCommand::Count).await?;
+        Counts::decode(&response).map_err(|_| Error::NotAvailable)
     }
 
     /// Returns the counts of a queue that this node leads, without activating its consumer.
     ///
     /// # Errors
     /// The queue was deleted, or another node leads it.
-    pub async fn counts_here(&self, stream: &StreamRef) -> Result<Counts, Error> {
+    pub async fn local_counts(&self, stream: &StreamRef) -> Result<Counts, Error> {
         let (account, name) = (stream.account(), stream.name());
-        let consumers = self.streams()?.consumers_now(account, name, 0, 1).await?;
+        let consumers = self.streams()?.local_consumer_list(account, name, 0, 1).await?;
         let consumer = consumers.items.first();
         Ok(consumer.map_or_else(Counts::default, Counts::of))
     }
@@ -106,18 +106,18 @@ impl Queues {
     ///
     /// # Errors
     /// As [`Queues::counts`].
-    pub async fn purge(&self, who: &Principal, stream: &StreamRef) -> Result<u64, QueueError> {
-        permissions::read_queue(who, &names::name_of(stream))?;
-        let answer = self.ask(stream, Order::Purge).await?;
-        let before = Counts::read(&answer).map_err(|_| Error::NotAvailable)?;
+    pub async fn purge(&self, principal: &Principal, stream: &StreamRef) -> Result<u64, QueueError> {
+        permissions::read_queue(principal, &names::name_of(stream))?;
+        let response = self.call(stream, QueueCommand::Purge).await?;
+        let before = Counts::decode(&response).map_err(|_| Error::NotAvailable)?;
         Ok(before.ready)
     }
 
     /// The queue's lifetime, from this node's metadata.
-    pub fn life_of(&self, stream: &StreamRef) -> Life {
+    pub fn lifetime_of(&self, stream: &StreamRef) -> Lifetime {
         let streams = self.streams().ok();
         let metadata = streams.and_then(|streams| streams.metadata(stream.account(), stream.name()));
-        metadata.map_or_else(Life::default, |metadata| Life::of_metadata(&metadata))
+        metadata.map_or_else(Lifetime::default, |metadata| Lifetime::from_metadata(&metadata))
     }
 
     /// The name of the queue's policy, from this node's metadata.
@@ -130,12 +130,12 @@ impl Queues {
     pub fn arguments_of(&self, stream: &StreamRef) -> Arguments {
         let streams = self.streams().ok();
         let metadata = streams.and_then(|streams| streams.metadata(stream.account(), stream.name()));
-        let arguments = metadata.and_then(|metadata| Arguments::of_metadata(&metadata));
+        let arguments = metadata.and_then(|metadata| Arguments::from_metadata(&metadata));
         arguments.unwrap_or_default()
     }
 
-    pub(crate) async fn count_here(&self, account: &str, stream: &str) -> Result<Bytes, Error> {
-        if self.is_log_here(account, stream) {
+    pub(crate) async fn count_on_leader(&self, account: &str, stream: &str) -> Result<Bytes, Error> {
+        if self.is_stream_queue_by_name(account, stream) {
             let info = self
                 .streams()?
                 .stream_info(account, stream, &InfoOptions::default())
@@ -145,17 +145,17 @@ impl Queues {
                 clock_us: clock_us(),
                 ..Counts::default()
             };
-            return Ok(counts.write());
+            return Ok(counts.encode());
         }
         let info = self.streams()?.consumer_info(account, stream, CONSUMER).await?;
         let counts = Counts {
             leader: self.streams()?.node_id(),
             ..Counts::of(&info)
         };
-        Ok(counts.write())
+        Ok(counts.encode())
     }
 
-    pub(crate) async fn purge_here(&self, account: &str, stream: &str) -> Result<Bytes, Error> {
+    pub(crate) async fn purge_on_leader(&self, account: &str, stream: &str) -> Result<Bytes, Error> {
         let streams = self.streams()?;
         let info = streams.consumer_info(account, stream, CONSUMER).await?;
         let counts = Counts::of(&info);
@@ -164,10 +164,10 @@ impl Queues {
             streams.purge(account, stream, PurgeOptions::default()).await?;
         } else {
             streams
-                .purge_waiting(account, stream, CONSUMER, counts.ready)
+                .purge_ready(account, stream, CONSUMER, counts.ready)
                 .await?;
         }
-        Ok(counts.write())
+        Ok(counts.encode())
     }
 }
 
@@ -176,24 +176,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_come_back() {
+    fn counts_round_trip() {
         let counts = Counts {
             ready: 300,
             readers: 2,
-            held: 7,
+            unacked: 7,
             redelivered: 1,
             clock_us: 9,
             leader: 3,
         };
-        assert_eq!(Counts::read(&counts.write()), Ok(counts));
-        let of_older = Counts {
-            held: 0,
+        assert_eq!(Counts::decode(&counts.encode()), Ok(counts));
+        let from_older_node = Counts {
+            unacked: 0,
             redelivered: 0,
             clock_us: 0,
             leader: 0,
             ..counts
         };
-        assert_eq!(Counts::read(&counts.write()[..3]), Ok(of_older));
-        assert!(Counts::read(b"").is_err());
+        assert_eq!(Counts::decode(&counts.encode()[..3]), Ok(from_older_node));
+        assert!(Counts::decode(b"").is_err());
     }
 }

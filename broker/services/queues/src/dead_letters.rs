@@ -13,7 +13,7 @@ use mainstem_core::auth::Principal;
 use mainstem_exchanges::Refusal;
 use mainstem_message::amqp::Stored;
 use mainstem_message::deaths::{Death, Deaths};
-use mainstem_message::{more_keys, with_more_keys};
+use mainstem_message::{cc_keys, with_cc_keys};
 use mainstem_routing::Message;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::error::Error;
@@ -33,40 +33,43 @@ use crate::{MAX_COPIED_BYTES, names, permissions, suspension, topics};
 
 /// Dead-lettered messages by cause, in the order of [`CAUSES`].
 #[derive(Debug, Default)]
-pub(crate) struct Toll([AtomicU64; CAUSES.len()]);
+pub(crate) struct DeathCounts([AtomicU64; CAUSES.len()]);
 
 const CAUSES: [(Cause, &str); 4] = [
     (Cause::Rejected, Death::REJECTED),
     (Cause::Expired, "expired"),
-    (Cause::TooMany, "maxlen"),
-    (Cause::TooOften, "delivery_limit"),
+    (Cause::MaxLength, "maxlen"),
+    (Cause::DeliveryLimit, "delivery_limit"),
 ];
 
-fn place_of(cause: Cause) -> usize {
-    CAUSES.iter().position(|(of, _)| *of == cause).unwrap_or_default()
+fn cause_index(cause: Cause) -> usize {
+    CAUSES
+        .iter()
+        .position(|(known, _)| *known == cause)
+        .unwrap_or_default()
 }
 
 /// Dead-letter publishes that await their outcome.
 #[derive(Debug, Default)]
-pub(crate) struct UnderWay {
+pub(crate) struct InFlightPublishes {
     last: AtomicU64,
     waiting: Mutex<HashMap<u64, oneshot::Sender<Result<(), Error>>>>,
 }
 
-impl UnderWay {
+impl InFlightPublishes {
     /// Returns a new ticket and the receiver for its outcome.
-    pub(crate) fn begin(&self) -> (u64, oneshot::Receiver<Result<(), Error>>) {
+    pub(crate) fn register(&self) -> (u64, oneshot::Receiver<Result<(), Error>>) {
         let number = self.last.fetch_add(1, Ordering::Relaxed);
-        let (tell, outcome) = oneshot::channel();
-        self.lock().insert(number, tell);
+        let (sender, outcome) = oneshot::channel();
+        self.lock().insert(number, sender);
         (number, outcome)
     }
 
     /// Reports a ticket's outcome to its waiter, if there is one.
-    pub(crate) fn end(&self, number: u64, outcome: Result<(), Error>) {
-        if let Some(tell) = self.lock().remove(&number) {
+    pub(crate) fn complete(&self, number: u64, outcome: Result<(), Error>) {
+        if let Some(sender) = self.lock().remove(&number) {
             // The receiver may have been dropped.
-            let _ = tell.send(outcome);
+            let _ = sender.send(outcome);
         }
     }
 
@@ -76,7 +79,7 @@ impl UnderWay {
 }
 
 /// A queue's dead-letter settings.
-struct Way {
+struct DeadLetterRoute {
     account: Arc<str>,
     queue: String,
     exchange: Box<str>,
@@ -89,10 +92,10 @@ struct Way {
 }
 
 /// Cache of queue lookups by name.
-type Found = HashMap<Box<str>, Option<StreamRef>>;
+type QueueCache = HashMap<Box<str>, Option<StreamRef>>;
 
 /// A dead letter's copy for one queue.
-struct Copy {
+struct QueueCopy {
     to: StreamRef,
     subject: String,
     headers: Vec<u8>,
@@ -101,7 +104,7 @@ struct Copy {
 /// The destinations of a dead letter.
 #[derive(Default)]
 struct Routed {
-    copies: Vec<Copy>,
+    copies: Vec<QueueCopy>,
     /// Its subjects and headers, if it reaches `amq.topic`.
     subjects: Subjects,
     headers: Vec<u8>,
@@ -110,12 +113,12 @@ struct Routed {
 }
 
 impl Routed {
-    fn new(copies: Vec<Copy>, subjects: Subjects, headers: &[u8]) -> Self {
+    fn new(copies: Vec<QueueCopy>, subjects: Subjects, headers: &[u8]) -> Self {
         Self {
             exclude: copies.iter().map(|copy| copy.to.id()).collect(),
             copies,
             headers: if subjects.count() > 0 {
-                with_more_keys(headers, &[], &[])
+                with_cc_keys(headers, &[], &[])
             } else {
                 Vec::new()
             },
@@ -142,67 +145,74 @@ impl Queues {
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         for Published { ticket, result, .. } in outcomes {
             if let Ok(number) = ticket.try_into().map(u64::from_le_bytes) {
-                self.under_way.end(number, result.map(drop));
+                self.in_flight.complete(number, result.map(drop));
             }
         }
     }
 
     /// As [`Outlet::died`](mainstem_streams::Outlet::died).
-    pub fn died(&self, queue: &StreamRef, cause: Cause, count: u64) {
+    pub fn on_dead_messages(&self, queue: &StreamRef, cause: Cause, count: u64) {
         // Expiry from a delay queue is not a death.
-        if !delays::is_one(queue) {
-            self.toll.0[place_of(cause)].fetch_add(count, Ordering::Relaxed);
+        if !delays::is_delay_queue(queue) {
+            self.death_counts.0[cause_index(cause)].fetch_add(count, Ordering::Relaxed);
         }
     }
 
     /// Messages that died since startup in queues that this node led, by RabbitMQ's reason name.
-    pub fn toll(&self) -> [(&'static str, u64); CAUSES.len()] {
+    pub fn death_counts(&self) -> [(&'static str, u64); CAUSES.len()] {
         let mut at = 0;
         CAUSES.map(|(_, reason)| {
             at += 1;
-            (reason, self.toll.0[at - 1].load(Ordering::Relaxed))
+            (reason, self.death_counts.0[at - 1].load(Ordering::Relaxed))
         })
     }
 
     /// As [`Outlet::dead_letters`](mainstem_streams::Outlet::dead_letters).
     pub fn dead_letters(self: &Arc<Self>, letters: DeadLetters) {
         let queues = Arc::clone(self);
-        tokio::spawn(async move { queues.pass_on(letters).await });
+        tokio::spawn(async move { queues.process_dead_letters(letters).await });
     }
 
-    async fn pass_on(&self, mut letters: DeadLetters) {
-        let safe = self.post(letters.stream(), letters.letters(), "dead").await;
-        safe.into_iter().for_each(|seq| letters.settle(seq));
+    async fn process_dead_letters(&self, mut letters: DeadLetters) {
+        let done = self
+            .publish_dead_letters(letters.stream(), letters.letters(), "dead")
+            .await;
+        done.into_iter().for_each(|seq| letters.settle(seq));
     }
 
     /// Publishes dead letters to their destinations. Returns the sequences of those that were stored or dropped, and so may
     /// leave the queue. `id_prefix` makes their message IDs unique.
-    pub(crate) async fn post(&self, queue: &StreamRef, letters: &[DeadLetter], mark: &str) -> Vec<u64> {
-        let mut safe = Vec::new();
-        let Ok(streams) = self.streams() else { return safe };
-        let Some(way) = Way::new(self, &streams, queue) else {
+    pub(crate) async fn publish_dead_letters(
+        &self,
+        queue: &StreamRef,
+        letters: &[DeadLetter],
+        id_prefix: &str,
+    ) -> Vec<u64> {
+        let mut done = Vec::new();
+        let Ok(streams) = self.streams() else { return done };
+        let Some(route) = DeadLetterRoute::new(self, &streams, queue) else {
             // The letters stay in the queue, and are offered again.
-            return safe;
+            return done;
         };
-        let mut found = HashMap::new();
-        let (mut batch, mut stored) = (PublishBatch::of(FrontId::QUEUES), Vec::new());
+        let mut cache = HashMap::new();
+        let (mut batch, mut stored) = (PublishBatch::for_front(FrontId::QUEUES), Vec::new());
         let mut routed = Vec::new();
         for letter in letters {
-            routed.push(match delays::is_one(queue) {
-                true => self.after_delay(&streams, &way, letter, &mut found).await,
-                false => self.copies(&streams, &way, letter, &mut found).await,
+            routed.push(match delays::is_delay_queue(queue) {
+                true => self.route_delayed(&streams, &route, letter, &mut cache).await,
+                false => self.route_dead_letter(&streams, &route, letter, &mut cache).await,
             });
         }
-        let (routes, mut copied_bytes) = (self.routes(&way.account), 0);
+        let (routes, mut copied_bytes) = (self.routes(&route.account), 0);
         for (letter, routed) in letters.iter().zip(&routed) {
             let routed = match routed {
                 Some(routed) => routed,
                 // A message that is waiting for a binding does not block the others.
-                None if way.keeps_unrouted => continue,
+                None if route.keeps_unrouted => continue,
                 None => break,
             };
-            let id = format!("{mark}.{}.{}", queue.id().0, letter.seq);
-            let (mut publications, mut is_safe) = (Vec::new(), true);
+            let id = format!("{id_prefix}.{}.{}", queue.id().0, letter.seq);
+            let (mut publications, mut is_done) = (Vec::new(), true);
             for message in routed.messages(letter) {
                 let id = topics::message_id(id.as_bytes(), &message);
                 let mut publication = routes.send(&Message { id: &id, ..message });
@@ -214,94 +224,91 @@ impl Queues {
                 } else if publication.stored().await.is_ok() {
                     publication.publish_live();
                 } else {
-                    is_safe = false;
+                    is_done = false;
                 }
             }
             let outcomes = routed
                 .copies
                 .iter()
                 .map(|copy| self.publish(&mut batch, (letter, copy), &id));
-            stored.push((letter.seq, outcomes.collect::<Vec<_>>(), publications, is_safe));
+            stored.push((letter.seq, outcomes.collect::<Vec<_>>(), publications, is_done));
         }
         batch.send();
-        for (seq, outcomes, mut publications, mut is_safe) in stored {
+        for (seq, outcomes, mut publications, mut is_done) in stored {
             for publication in &mut publications {
-                is_safe &= publication.stored().await.is_ok();
+                is_done &= publication.stored().await.is_ok();
             }
             for outcome in outcomes {
-                is_safe &= match outcome.await.unwrap_or(Err(Error::OutcomeUnknown)) {
+                is_done &= match outcome.await.unwrap_or(Err(Error::OutcomeUnknown)) {
                     Ok(()) => true,
-                    Err(error) => is_for_ever(&error, &way.queue),
+                    Err(error) => is_permanent_failure(&error, &route.queue),
                 };
             }
-            if is_safe {
+            if is_done {
                 for publication in publications {
                     publication.publish_live();
                 }
-                safe.push(seq);
+                done.push(seq);
             }
         }
-        safe
+        done
     }
 
     /// Resolves a dead letter's copies and updates its death headers. Returns `None` if it cannot be routed yet.
-    async fn copies(
+    async fn route_dead_letter(
         &self,
         streams: &Streams,
-        way: &Way,
+        route: &DeadLetterRoute,
         letter: &DeadLetter,
-        found: &mut Found,
+        cache: &mut QueueCache,
     ) -> Option<Routed> {
-        let (_, reason) = CAUSES[place_of(letter.cause)];
+        let (_, reason) = CAUSES[cause_index(letter.cause)];
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let death = Death::of(&letter.headers, reason, &way.queue, now.as_secs());
-        let (mut keys, headers): (Vec<Box<str>>, Bytes) = match &way.key {
-            Some(key) => (
-                vec![key.clone()],
-                with_more_keys(&letter.headers, &[], &[]).into(),
-            ),
+        let death = Death::of(&letter.headers, reason, &route.queue, now.as_secs());
+        let (mut keys, headers): (Vec<Box<str>>, Bytes) = match &route.key {
+            Some(key) => (vec![key.clone()], with_cc_keys(&letter.headers, &[], &[]).into()),
             None => (
                 death.routing_keys.iter().take(1).cloned().collect(),
                 letter.headers.clone(),
             ),
         };
-        if !keys.iter().all(|key| way.permits(key)) {
+        if !keys.iter().all(|key| route.permits(key)) {
             tracing::warn!(
                 "dropping a dead letter of queue {:?}: its owner is denied {keys:?}",
-                way.queue
+                route.queue
             );
             return Some(Routed::default());
         }
-        keys.extend(more_keys(&headers, true).filter(|key| way.permits(key)));
+        keys.extend(cc_keys(&headers, true).filter(|key| route.permits(key)));
         let mut deaths = Deaths::read(&letter.headers);
         deaths.add(death);
-        let headers = deaths.write(&headers, (&way.exchange, keys.first().map_or("", |key| key)));
+        let headers = deaths.write(&headers, (&route.exchange, keys.first().map_or("", |key| key)));
         let (mut names, subjects) = self
-            .route(&way.account, &way.exchange, &keys, &letter.headers)
+            .route_through_exchange(&route.account, &route.exchange, &keys, &letter.headers)
             .await?;
         let is_cycle = |name: &str| letter.cause != Cause::Rejected && deaths.is_cycle(name);
         names.retain(|name| !is_cycle(name));
         names.sort_unstable();
         names.dedup();
-        let copies = copies_to(streams, &way.account, names, &headers, found).await?;
+        let copies = copies_to(streams, &route.account, names, &headers, cache).await?;
         let mut routed = Routed::new(copies, subjects, &headers);
         let cycles = deaths
             .0
             .iter()
             .filter(|death| routed.subjects.count() > 0 && is_cycle(&death.queue));
         let cycles =
-            cycles.filter_map(|death| streams.find(&way.account, &names::stream_of(&death.queue)).ok());
+            cycles.filter_map(|death| streams.find(&route.account, &names::stream_of(&death.queue)).ok());
         routed.exclude.extend(cycles.map(|queue| queue.id()));
-        let mut is_sent = !way.keeps_unrouted || !routed.copies.is_empty();
+        let mut is_sent = !route.keeps_unrouted || !routed.copies.is_empty();
         for message in routed.messages(letter) {
-            is_sent = is_sent || self.routes(&way.account).find_receiver(&message).await.ok()?;
+            is_sent = is_sent || self.routes(&route.account).find_receiver(&message).await.ok()?;
         }
         is_sent.then_some(routed)
     }
 
     /// Returns the queues that an exchange routes to, and the subjects if it reaches `amq.topic`. Returns `None` if the topology
     /// is unavailable.
-    async fn route(
+    async fn route_through_exchange(
         &self,
         account: &str,
         exchange: &str,
@@ -311,7 +318,7 @@ impl Queues {
         if exchange.is_empty() {
             return Some((keys.to_vec(), Subjects::default()));
         }
-        let topology = self.topologies().ok()?.of(account).await.ok()?;
+        let topology = self.topologies().ok()?.load(account).await.ok()?;
         let stored = Stored::read(headers, "");
         let keys: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
         let message = mainstem_exchanges::Message {
@@ -339,20 +346,23 @@ impl Queues {
 
     /// Routes a message that expired from a delay queue: to the next delay queue if time remains, otherwise through its original
     /// exchange.
-    async fn after_delay(
+    async fn route_delayed(
         &self,
         streams: &Streams,
-        way: &Way,
+        route: &DeadLetterRoute,
         letter: &DeadLetter,
-        found: &mut Found,
+        cache: &mut QueueCache,
     ) -> Option<Routed> {
-        let left = delays::left(&letter.headers);
-        if let Some(left_ms) = delays::next_ms(&way.queue, &letter.headers, left) {
-            let to = match self.known_delay(&way.account, left_ms) {
+        let left = delays::remaining(&letter.headers);
+        if let Some(left_ms) = delays::next_ms(&route.queue, &letter.headers, left) {
+            let to = match self.find_delay_queue(&route.account, left_ms) {
                 Some(known) => known,
-                None => self.delay(&way.account, left_ms).await.ok()?,
+                None => self
+                    .get_or_create_delay_queue(&route.account, left_ms)
+                    .await
+                    .ok()?,
             };
-            let copies = vec![Copy {
+            let copies = vec![QueueCopy {
                 subject: names::subject_of_stream(&to),
                 to,
                 headers: letter.headers.to_vec(),
@@ -366,19 +376,21 @@ impl Queues {
         let headers = mainstem_message::with_delay_elapsed(&letter.headers);
         let (exchange, key) = mainstem_message::route(&headers).unwrap_or_default();
         let key: Box<str> = String::from_utf8_lossy(&key).into();
-        let keys: Vec<_> = std::iter::once(key).chain(more_keys(&headers, true)).collect();
-        let (names, subjects) = self.route(&way.account, &exchange, &keys, &headers).await?;
-        let copies = copies_to(streams, &way.account, names, &headers, found).await?;
+        let keys: Vec<_> = std::iter::once(key).chain(cc_keys(&headers, true)).collect();
+        let (names, subjects) = self
+            .route_through_exchange(&route.account, &exchange, &keys, &headers)
+            .await?;
+        let copies = copies_to(streams, &route.account, names, &headers, cache).await?;
         Some(Routed::new(copies, subjects, &headers))
     }
 
     fn publish(
         &self,
         batch: &mut PublishBatch,
-        (letter, copy): (&DeadLetter, &Copy),
+        (letter, copy): (&DeadLetter, &QueueCopy),
         id: &str,
     ) -> oneshot::Receiver<Result<(), Error>> {
-        let (number, outcome) = self.under_way.begin();
+        let (number, outcome) = self.in_flight.register();
         let bytes = copy.subject.len() + copy.headers.len() + letter.payload.len();
         let mut message = crate::record(
             self.streams().ok().as_ref(),
@@ -391,7 +403,7 @@ impl Queues {
         match batch.to(&copy.to, 1, bytes) {
             Ok(mut publishing) => publishing.push(&message, &number.to_le_bytes()),
             // Dropping the sender tells the waiter that the copy was not stored.
-            Err(_) => drop(self.under_way.lock().remove(&number)),
+            Err(_) => drop(self.in_flight.lock().remove(&number)),
         }
         outcome
     }
@@ -403,19 +415,22 @@ async fn copies_to(
     account: &str,
     names: Vec<Box<str>>,
     headers: &[u8],
-    found: &mut Found,
-) -> Option<Vec<Copy>> {
+    cache: &mut QueueCache,
+) -> Option<Vec<QueueCopy>> {
     let mut copies = Vec::new();
-    for name in names.into_iter().filter(|name| !delays::is_name(name)) {
-        if !found.contains_key(&name) {
+    for name in names
+        .into_iter()
+        .filter(|name| !delays::is_delay_queue_name(name))
+    {
+        if !cache.contains_key(&name) {
             let stream = match streams.look_up(account, &names::stream_of(&name)).await {
                 Ok(stream) => Some(stream),
                 Err(Error::StreamNotFound) => None,
                 Err(_) => return None,
             };
-            found.insert(name.clone(), stream);
+            cache.insert(name.clone(), stream);
         }
-        copies.extend(found.get(&name).cloned().flatten().map(|to| Copy {
+        copies.extend(cache.get(&name).cloned().flatten().map(|to| QueueCopy {
             subject: subject_by_priority(Some(streams), &to, mainstem_message::priority(headers)),
             to,
             headers: headers.to_vec(),
@@ -424,14 +439,14 @@ async fn copies_to(
     Some(copies)
 }
 
-impl Way {
+impl DeadLetterRoute {
     /// `None` if the queue is gone, or its dead-lettering was removed or is suspended.
     fn new(queues: &Queues, streams: &Streams, stream: &StreamRef) -> Option<Self> {
         if queues.review_dead_letters(stream) {
             return None;
         }
         let metadata = streams.metadata(stream.account(), stream.name())?;
-        let arguments = Arguments::in_force(&metadata)?;
+        let arguments = Arguments::effective(&metadata)?;
         let key = arguments.text(DEAD_LETTER_ROUTING_KEY);
         let owners = match key {
             Some(_) => Vec::new(),
@@ -459,10 +474,10 @@ impl Way {
 }
 
 /// Whether the copy can never be stored. It is then logged and dropped, so that it does not block later messages.
-fn is_for_ever(error: &Error, queue: &str) -> bool {
-    let is_for_ever = matches!(error, Error::MessageTooLarge);
-    if is_for_ever {
+fn is_permanent_failure(error: &Error, queue: &str) -> bool {
+    let is_permanent_failure = matches!(error, Error::MessageTooLarge);
+    if is_permanent_failure {
         tracing::warn!(queue, %error, "dropping a dead-lettered message");
     }
-    is_for_ever
+    is_permanent_failure
 }

@@ -9,78 +9,92 @@ use mainstem_streams::error::Error;
 use wire_amqp::Table;
 
 use crate::arguments::DEAD_LETTER_EXCHANGE;
+use crate::commands::QueueCommand;
 use crate::names;
-use crate::orders::Order;
 use crate::permissions::{self, Denied};
-use crate::queues::{QueueError, Queues, Wish};
+use crate::queues::{QueueDeclaration, QueueError, Queues};
 
 impl Queues {
     /// Finds or creates a queue. A declaration without arguments may find an existing queue even without permission to create
     /// it.
-    pub async fn queue(&self, who: &Principal, wish: &Wish) -> Result<StreamRef, QueueError> {
-        let account = &who.account().name;
+    pub async fn queue(
+        &self,
+        principal: &Principal,
+        declaration: &QueueDeclaration,
+    ) -> Result<StreamRef, QueueError> {
+        let account = &principal.account().name;
         self.check_enabled(account)?;
-        if !wish.topics.is_empty() || wish.binding.is_some() {
-            self.check_subscription(who, wish)?;
+        if !declaration.topics.is_empty() || declaration.binding.is_some() {
+            self.check_subscription(principal, declaration)?;
         }
-        let denied = wish
-            .is_made
-            .then(|| permissions::declare_queue(who, wish).err())
+        let denied = declaration
+            .create_if_missing
+            .then(|| permissions::declare_queue(principal, declaration).err())
             .flatten();
-        if wish.is_made && denied.is_none() && (wish.arguments.is_some() || wish.life.owner.is_some()) {
-            self.reclaim(who.account(), wish).await?;
+        if declaration.create_if_missing
+            && denied.is_none()
+            && (declaration.arguments.is_some() || declaration.lifetime.owner.is_some())
+        {
+            self.reclaim(principal.account(), declaration).await?;
         }
-        self.departures.wait(account, Some(&wish.name)).await;
+        self.pending_deletions
+            .wait(account, Some(&declaration.name))
+            .await;
         let queue = match denied {
-            None => self.provide(account, wish, who.user()).await?,
-            Some(denied) if wish.arguments.is_some() => return Err(denied.into()),
+            None => self.get_or_create(account, declaration, principal.user()).await?,
+            Some(denied) if declaration.arguments.is_some() => return Err(denied.into()),
             Some(denied) => {
-                let existing = Wish {
-                    is_made: false,
-                    ..wish.clone()
+                let existing = QueueDeclaration {
+                    create_if_missing: false,
+                    ..declaration.clone()
                 };
-                match self.provide(account, &existing, None).await {
+                match self.get_or_create(account, &existing, None).await {
                     Err(QueueError::Streams(Error::StreamNotFound)) => return Err(denied.into()),
                     found => found?,
                 }
             }
         };
         // Another client may have predicted the name, to receive what the subscription collects.
-        if wish.is_implicit && self.life_of(&queue).owner != wish.life.owner {
+        if declaration.is_implicit && self.lifetime_of(&queue).owner != declaration.lifetime.owner {
             return Err(Error::StreamNameInUse.into());
         }
-        let dead_letters = wish
+        let dead_letters = declaration
             .arguments
             .as_ref()
             .is_some_and(|arguments| arguments.text(DEAD_LETTER_EXCHANGE).is_some());
-        if wish.is_made && (dead_letters || !wish.topics.is_empty()) {
-            self.add_owner(&queue, who.user()).await?;
+        if declaration.create_if_missing && (dead_letters || !declaration.topics.is_empty()) {
+            self.add_owner(&queue, principal.user()).await?;
         }
-        if !wish.topics.is_empty() {
+        if !declaration.topics.is_empty() {
             self.enforce_subscription(&queue).await?;
         }
         Ok(queue)
     }
 
     /// Checks that the principal may consume from the queue, and may have it collect the declared topics.
-    pub fn check_subscription(&self, who: &Principal, wish: &Wish) -> Result<(), QueueError> {
-        if self.has_other_topics(&who.account().name, wish) {
+    pub fn check_subscription(
+        &self,
+        principal: &Principal,
+        declaration: &QueueDeclaration,
+    ) -> Result<(), QueueError> {
+        if self.has_other_topics(&principal.account().name, declaration) {
             return Err(Error::StreamNameInUse.into());
         }
-        self.check_consume(who, wish)?;
-        if let Some(link) = link_of(wish).filter(|_| !wish.is_implicit) {
-            permissions::bind(who, link)?;
+        self.check_consume(principal, declaration)?;
+        if let Some(link) = link_of(declaration).filter(|_| !declaration.is_implicit) {
+            permissions::bind(principal, link)?;
         }
         Ok(())
     }
 
-    pub fn check_consume(&self, who: &Principal, wish: &Wish) -> Result<(), Denied> {
-        let streams = self.streams().ok().filter(|_| who.is_restricted());
-        let config =
-            streams.and_then(|streams| streams.config(&who.account().name, &names::stream_of(&wish.name)));
+    pub fn check_consume(&self, principal: &Principal, declaration: &QueueDeclaration) -> Result<(), Denied> {
+        let streams = self.streams().ok().filter(|_| principal.is_restricted());
+        let config = streams.and_then(|streams| {
+            streams.config(&principal.account().name, &names::stream_of(&declaration.name))
+        });
         permissions::consume(
-            who,
-            wish,
+            principal,
+            declaration,
             &config
                 .map(|config| names::collected_topics(&config))
                 .unwrap_or_default(),
@@ -88,8 +102,13 @@ impl Queues {
     }
 
     /// Deletes a declared queue, with its messages and bindings.
-    pub async fn delete(&self, who: &Principal, wish: &Wish, queue: &StreamRef) -> Result<(), QueueError> {
-        permissions::delete_queue(who, wish)?;
+    pub async fn delete(
+        &self,
+        principal: &Principal,
+        declaration: &QueueDeclaration,
+        queue: &StreamRef,
+    ) -> Result<(), QueueError> {
+        permissions::delete_queue(principal, declaration)?;
         Ok(self.expire(queue).await?)
     }
 
@@ -103,7 +122,7 @@ impl Queues {
     pub(crate) async fn expire_unless_declared(&self, queue: &StreamRef, since_us: u64) -> Result<(), Error> {
         let (id, since_us) = (queue.id().0.to_string(), since_us.to_string());
         match self
-            .ask_with(queue, Order::Delete, &[id.as_bytes(), since_us.as_bytes()])
+            .call_with(queue, QueueCommand::Delete, &[id.as_bytes(), since_us.as_bytes()])
             .await
         {
             Ok(kept) if !kept.is_empty() => return Ok(()),
@@ -121,7 +140,7 @@ impl Queues {
                 Ok(())
             }
             Ok(topology) => topology
-                .forget_queue(&names::name_of(queue))
+                .unbind_queue(&names::name_of(queue))
                 .await
                 .map_err(QueueError::from),
             Err(error) => Err(error),
@@ -136,7 +155,7 @@ impl Queues {
     pub async fn topology(&self, account: &str) -> Result<Arc<Topology>, QueueError> {
         self.check_enabled(account)?;
         self.topologies()?
-            .of(account)
+            .load(account)
             .await
             .map_err(|error| QueueError::Topology(error.into()))
     }
@@ -150,45 +169,51 @@ impl Queues {
 
     pub async fn declare_exchange(
         &self,
-        who: &Principal,
+        principal: &Principal,
         name: &str,
         exchange: &Exchange,
     ) -> Result<(), QueueError> {
-        permissions::declare_exchange(who, name, exchange.alternate())?;
-        let topology = self.topology(&who.account().name).await?;
-        Ok(topology.declare(name, exchange, who.user()).await?)
+        permissions::declare_exchange(principal, name, exchange.alternate())?;
+        let topology = self.topology(&principal.account().name).await?;
+        Ok(topology.declare(name, exchange, principal.user()).await?)
     }
 
     pub async fn delete_exchange(
         &self,
-        who: &Principal,
+        principal: &Principal,
         name: &str,
         if_unused: bool,
     ) -> Result<(), QueueError> {
-        permissions::delete_exchange(who, name)?;
-        let topology = self.topology(&who.account().name).await?;
+        permissions::delete_exchange(principal, name)?;
+        let topology = self.topology(&principal.account().name).await?;
         Ok(topology.delete(name, if_unused).await?)
     }
 
     /// The caller has checked that a destination queue exists.
     pub async fn bind(
         &self,
-        who: &Principal,
+        principal: &Principal,
         link: Link<'_>,
         arguments: &Table<'_>,
     ) -> Result<(), QueueError> {
-        permissions::bind(who, link)?;
-        self.add_binding(&who.account().name, link, arguments, who.user())
+        permissions::bind(principal, link)?;
+        self.add_binding(&principal.account().name, link, arguments, principal.user())
             .await
     }
 
     /// Creates the [`QueueDeclaration::binding`] of a subscription whose queue exists.
-    pub async fn bind_subscription(&self, who: &Principal, wish: &Wish) -> Result<(), QueueError> {
-        self.check_subscription(who, wish)?;
-        let Some(link) = link_of(wish) else { return Ok(()) };
+    pub async fn bind_subscription(
+        &self,
+        principal: &Principal,
+        declaration: &QueueDeclaration,
+    ) -> Result<(), QueueError> {
+        self.check_subscription(principal, declaration)?;
+        let Some(link) = link_of(declaration) else {
+            return Ok(());
+        };
         // An exclusive queue needs no owner: losing the permission closes its connection.
-        let owner = who.user().filter(|_| wish.life.owner.is_none());
-        self.add_binding(&who.account().name, link, &Table::default(), owner)
+        let owner = principal.user().filter(|_| declaration.lifetime.owner.is_none());
+        self.add_binding(&principal.account().name, link, &Table::default(), owner)
             .await
     }
 
@@ -207,13 +232,13 @@ impl Queues {
 
     pub async fn unbind(
         &self,
-        who: &Principal,
+        principal: &Principal,
         link: Link<'_>,
         arguments: &Table<'_>,
     ) -> Result<(), QueueError> {
-        permissions::unbind(who, link)?;
+        permissions::unbind(principal, link)?;
         let (topology, key) = (
-            self.topology(&who.account().name).await?,
+            self.topology(&principal.account().name).await?,
             link.key.unwrap_or_default(),
         );
         Ok(topology
@@ -222,11 +247,11 @@ impl Queues {
     }
 }
 
-fn link_of(wish: &Wish) -> Option<Link<'_>> {
-    let (source, key) = wish.binding.as_ref()?;
+fn link_of(declaration: &QueueDeclaration) -> Option<Link<'_>> {
+    let (source, key) = declaration.binding.as_ref()?;
     Some(Link {
         source,
-        destination: Destination::Queue(&wish.name),
+        destination: Destination::Queue(&declaration.name),
         key: Some(key.as_bytes()),
     })
 }

@@ -12,13 +12,13 @@ use mainstem_streams::StreamRef;
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, Value};
 use crate::names;
-use crate::queues::{QueueError, Queues, Wish};
+use crate::queues::{QueueDeclaration, QueueError, Queues};
 
 /// Name prefix of delay queues. Clients cannot create such queues.
-const NAME: &str = "amq.delay.";
+const NAME_PREFIX: &str = "amq.delay.";
 
 /// A remaining delay up to this long is slept off instead of using another queue.
-const SHORT_MS: u64 = 16;
+const MAX_SLEEP_MS: u64 = 16;
 /// A message that is further behind schedule than this leaves its planned sequence of queues to catch up.
 const MAX_LATE_MS: u64 = 1000;
 
@@ -36,15 +36,15 @@ fn step_ms(left_ms: u64) -> u64 {
 
 /// The name of the first delay queue for a remaining delay.
 fn name_of(left_ms: u64) -> String {
-    format!("{NAME}{}", step_ms(left_ms.max(1)))
+    format!("{NAME_PREFIX}{}", step_ms(left_ms.max(1)))
 }
 
-pub(crate) fn is_one(queue: &StreamRef) -> bool {
-    is_name(&names::name_of(queue))
+pub(crate) fn is_delay_queue(queue: &StreamRef) -> bool {
+    is_delay_queue_name(&names::name_of(queue))
 }
 
-pub(crate) fn is_name(queue: &str) -> bool {
-    queue.starts_with(NAME)
+pub(crate) fn is_delay_queue_name(queue: &str) -> bool {
+    queue.starts_with(NAME_PREFIX)
 }
 
 /// Adds the due time to the headers of a message delayed by `delay_ms`.
@@ -57,18 +57,18 @@ fn number(block: &[u8], name: &str) -> Option<u64> {
 }
 
 /// The time remaining until the message is due.
-pub(crate) fn left(block: &[u8]) -> Duration {
+pub(crate) fn remaining(block: &[u8]) -> Duration {
     Duration::from_millis(due_ms(block).unwrap_or(0).saturating_sub(now_ms()))
 }
 
 /// The remaining delay that selects the next queue for a message leaving `queue`; `None` if it needs no further queue.
 pub(crate) fn next_ms(queue: &str, block: &[u8], left: Duration) -> Option<u64> {
     let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-    let waited_ms = queue.strip_prefix(NAME).and_then(|step| step.parse().ok());
+    let waited_ms = queue.strip_prefix(NAME_PREFIX).and_then(|step| step.parse().ok());
     let planned = number(block, DELAY).zip(waited_ms);
     let planned = planned.map(|(delay_ms, waited_ms)| planned_ms(delay_ms, waited_ms));
     let in_time = planned.filter(|planned| (left_ms..=left_ms.saturating_add(MAX_LATE_MS)).contains(planned));
-    Some(in_time.unwrap_or(left_ms)).filter(|next_ms| *next_ms > SHORT_MS)
+    Some(in_time.unwrap_or(left_ms)).filter(|next_ms| *next_ms > MAX_SLEEP_MS)
 }
 
 /// The delay that remains after the queue with TTL `waited_ms`, assuming that no time is lost between queues.
@@ -82,7 +82,7 @@ fn planned_ms(delay_ms: u64, waited_ms: u64) -> u64 {
 
 impl Queues {
     /// The first delay queue for `left_ms`, if this node knows of it.
-    pub fn known_delay(&self, account: &str, left_ms: u64) -> Option<StreamRef> {
+    pub fn find_delay_queue(&self, account: &str, left_ms: u64) -> Option<StreamRef> {
         let streams = self.streams().ok()?;
         streams.find(account, &names::stream_of(&name_of(left_ms))).ok()
     }
@@ -91,19 +91,23 @@ impl Queues {
     ///
     /// # Errors
     /// As [`Queues::queue`].
-    pub async fn delay(&self, account: &str, left_ms: u64) -> Result<StreamRef, QueueError> {
+    pub async fn get_or_create_delay_queue(
+        &self,
+        account: &str,
+        left_ms: u64,
+    ) -> Result<StreamRef, QueueError> {
         let ttl = i64::try_from(step_ms(left_ms.max(1))).unwrap_or(i64::MAX);
         let arguments = Arguments::new([
             ("x-message-ttl", Value::Integer(ttl)),
             (DEAD_LETTER_EXCHANGE, Value::Text("".into())),
         ]);
-        let wish = Wish {
+        let declaration = QueueDeclaration {
             name: name_of(left_ms).into(),
-            is_made: true,
+            create_if_missing: true,
             arguments: arguments.ok(),
-            ..Wish::default()
+            ..QueueDeclaration::default()
         };
-        self.provide(account, &wish, None).await
+        self.get_or_create(account, &declaration, None).await
     }
 }
 
@@ -114,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_queues_have_most_of_any_time() {
+    fn any_delay_needs_few_steps() {
         assert_eq!([1, 7, 8, 1000, 5000].map(step_ms), [1, 7, 8, 896, 4096]);
         let (mut left_ms, mut steps) = (u64::from(u32::MAX), 0);
         while left_ms > 16 {
@@ -144,9 +148,9 @@ mod tests {
     }
 
     #[test]
-    fn what_has_waited_says_so() {
+    fn elapsed_delay_is_negated_in_the_header() {
         let block = delayed(b"NATS/1.0\r\nx-delay: 5000\r\nkind: a\r\n\r\n", 5000);
-        assert!(left(&block) > Duration::from_secs(4));
+        assert!(remaining(&block) > Duration::from_secs(4));
         assert_eq!(
             mainstem_message::with_delay_elapsed(&block),
             b"NATS/1.0\r\nx-delay: -5000\r\nkind: a\r\n\r\n"

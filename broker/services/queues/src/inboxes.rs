@@ -2,26 +2,26 @@
 
 use std::sync::Arc;
 
-use mainstem_core::{Gate, Injection, Node, Run};
-use mainstem_streams::{Delivery, Room, Status, Target};
+use mainstem_core::{BackpressureGate, Injection, Node, Run};
+use mainstem_streams::{Delivery, DeliveryCapacity, Status, Target};
 
-use crate::delivery::{Held, Word};
+use crate::delivery::{DeliveryId, InboxNotice};
 
 /// Inbox prefixes, indexed by [`ReaderKind`].
-const INBOXES: [&str; 3] = ["$STOMP.queue.", "$AMQP.queue.", "$AMQP.get."];
+const INBOX_PREFIXES: [&str; 3] = ["$STOMP.queue.", "$AMQP.queue.", "$AMQP.get."];
 
 /// Separates a reader's number from its optional priority.
-const PRIORITY: char = 'p';
+const PRIORITY_SEPARATOR: char = 'p';
 
 /// Separates a reader's number from its optional hex-encoded selector.
-const SELECTOR: char = 's';
+const SELECTOR_SEPARATOR: char = 's';
 
 /// Maximum selector length. The selector is part of the inbox, so it travels with every request and delivery.
 pub const MAX_SELECTOR_BYTES: usize = 1024;
 
 /// The protocol operation that a reader serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum ReaderKind {
     Stomp,
     Amqp,
     /// AMQP `basic.get`, which does not count as a consumer.
@@ -30,15 +30,23 @@ pub enum Side {
 
 /// Builds a reader's inbox. `process_id` identifies this process, `reader` is unique within the connection, and `selector` may
 /// be empty.
-pub fn inbox_of(side: Side, start: u64, conn: u64, (reader, priority, selector): (u32, i64, &str)) -> String {
-    let mut inbox = format!("{}{start:016x}.{conn}.{reader}", INBOXES[side as usize]);
+pub fn inbox_of(
+    kind: ReaderKind,
+    process_id: u64,
+    conn: u64,
+    (reader, priority, selector): (u32, i64, &str),
+) -> String {
+    let mut inbox = format!(
+        "{}{process_id:016x}.{conn}.{reader}",
+        INBOX_PREFIXES[kind as usize]
+    );
     if !selector.is_empty() {
-        inbox.push(SELECTOR);
+        inbox.push(SELECTOR_SEPARATOR);
         inbox.extend(selector.bytes().map(|byte| format!("{byte:02x}")));
     }
     match priority {
         0 => inbox,
-        priority => format!("{inbox}{PRIORITY}{priority}"),
+        priority => format!("{inbox}{PRIORITY_SEPARATOR}{priority}"),
     }
 }
 
@@ -52,36 +60,40 @@ fn reader_of(inbox: &[u8]) -> Option<&str> {
 }
 
 /// As [`Outlet::urgency`](mainstem_streams::Outlet::urgency): readers of a higher priority get messages first.
-pub fn urgency(inbox: &[u8]) -> i64 {
-    let priority = reader_of(inbox).and_then(|reader| reader.split_once(PRIORITY)?.1.parse().ok());
+pub fn reader_priority(inbox: &[u8]) -> i64 {
+    let priority = reader_of(inbox).and_then(|reader| reader.split_once(PRIORITY_SEPARATOR)?.1.parse().ok());
     priority.unwrap_or_default()
 }
 
 /// Decodes the selector from an inbox, if it has one.
 pub fn selector_of(inbox: &[u8]) -> Option<String> {
-    let digits = reader_of(inbox)?.split_once(SELECTOR)?.1.split(PRIORITY).next()?;
+    let digits = reader_of(inbox)?
+        .split_once(SELECTOR_SEPARATOR)?
+        .1
+        .split(PRIORITY_SEPARATOR)
+        .next()?;
     let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
     String::from_utf8((0..digits.len()).step_by(2).map(byte).collect::<Option<_>>()?).ok()
 }
 
 /// The subject filter on which all of a connection's acknowledgements are confirmed.
-pub fn confirmations_of(side: Side, start: u64, conn: u64) -> String {
-    let front = match side {
-        Side::Stomp => "$STOMP",
-        Side::Amqp | Side::AmqpGet => "$AMQP",
+pub fn confirmation_filter(kind: ReaderKind, process_id: u64, conn: u64) -> String {
+    let front = match kind {
+        ReaderKind::Stomp => "$STOMP",
+        ReaderKind::Amqp | ReaderKind::AmqpGet => "$AMQP",
     };
-    format!("{front}.*.{start:016x}.{conn}.*.*")
+    format!("{front}.*.{process_id:016x}.{conn}.*.*")
 }
 
 /// The connection ID and confirmation number of a run, if it is a confirmation.
-pub fn confirmed(run: &Run<'_>) -> Option<(u64, u64)> {
+pub fn find_confirmation(run: &Run<'_>) -> Option<(u64, u64)> {
     let mut entries = run.entries.iter();
-    entries.find_map(|entry| confirmation(run.subject, run.reply(entry), run.body(entry)))
+    entries.find_map(|entry| parse_confirmation(run.subject, run.reply(entry), run.body(entry)))
 }
 
 /// A confirmation has no body and no reply subject. That distinguishes it from a no-responders status or an [`InboxNotice`] on
 /// the same subject.
-fn confirmation(subject: &[u8], reply: &[u8], body: &[u8]) -> Option<(u64, u64)> {
+fn parse_confirmation(subject: &[u8], reply: &[u8], body: &[u8]) -> Option<(u64, u64)> {
     if !reply.is_empty() || !body.is_empty() {
         return None;
     }
@@ -92,48 +104,50 @@ fn confirmation(subject: &[u8], reply: &[u8], body: &[u8]) -> Option<(u64, u64)>
 
 /// Whether the inbox belongs to a consumer rather than to a `basic.get`.
 #[inline]
-pub fn is_of_consumer(inbox: &[u8]) -> bool {
-    !inbox.starts_with(INBOXES[Side::AmqpGet as usize].as_bytes())
+pub fn is_consumer_inbox(inbox: &[u8]) -> bool {
+    !inbox.starts_with(INBOX_PREFIXES[ReaderKind::AmqpGet as usize].as_bytes())
 }
 
 /// Whether the subject is a queue reader's inbox.
 pub fn is_inbox(subject: &[u8]) -> bool {
-    INBOXES.iter().any(|begin| subject.starts_with(begin.as_bytes()))
+    INBOX_PREFIXES
+        .iter()
+        .any(|prefix| subject.starts_with(prefix.as_bytes()))
 }
 
 /// Publishes the deliveries and statuses of queue consumers to reader inboxes.
 pub struct Inboxes {
     node: Arc<Node>,
     /// Closed while readers are behind.
-    gate: Arc<Gate>,
+    gate: Arc<BackpressureGate>,
 }
 
 impl Inboxes {
     pub fn new(node: &Arc<Node>) -> Self {
         Self {
             node: Arc::clone(node),
-            gate: Gate::new(),
+            gate: BackpressureGate::new(),
         }
     }
 
     /// As [`Outlet::deliver`](mainstem_streams::Outlet::deliver).
-    pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> Room {
+    pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
         let account = self.node.accounts.get_or_create(&to.account);
         let mut injection = Injection::new(&account).gated(&self.gate);
         let mut reply = Vec::new();
         for delivery in deliveries {
-            let word = Word::Message {
-                held: Held {
+            let notice = InboxNotice::Message {
+                delivery_id: DeliveryId {
                     seq: delivery.stream_seq,
                     consumer_seq: delivery.consumer_seq,
                     delivered: delivery.delivered,
                     lead: delivery.lead,
                 },
                 timestamp_ns: delivery.timestamp_ns,
-                left: delivery.pending,
+                remaining: delivery.pending,
             };
             reply.clear();
-            word.write(&mut reply);
+            notice.encode(&mut reply);
             injection.push(
                 &to.subject,
                 delivery.subject,
@@ -143,22 +157,22 @@ impl Inboxes {
             );
         }
         match self.node.inject(injection).full || !self.gate.is_open() {
-            true => Room::Full,
-            false => Room::More,
+            true => DeliveryCapacity::Full,
+            false => DeliveryCapacity::Available,
         }
     }
 
     /// As [`Outlet::status`](mainstem_streams::Outlet::status): tells the reader that its pull request has ended.
     pub fn status(&self, to: &Target, status: &Status) {
-        let word = match status {
+        let notice = match status {
             Status::Heartbeat { .. } | Status::FlowControl { .. } => return,
-            Status::NoConsumer { .. } | Status::ConsumerDeleted => Word::Gone,
-            _ => Word::Again,
+            Status::NoConsumer { .. } | Status::ConsumerDeleted => InboxNotice::NoConsumer,
+            _ => InboxNotice::RequestEnded,
         };
         let account = self.node.accounts.get_or_create(&to.account);
         let mut injection = Injection::new(&account);
         let mut reply = Vec::new();
-        word.write(&mut reply);
+        notice.encode(&mut reply);
         injection.push(&to.subject, &to.subject, &reply, b"", b"");
         self.node.inject(injection);
     }
@@ -169,22 +183,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn that_nobody_answers_confirms_nothing() {
-        let subject = inbox_of(Side::Stomp, 1, 7, (2, 5, "a = 1")) + ".9";
-        let told = |reply: &[u8], body: &[u8]| confirmation(subject.as_bytes(), reply, body);
-        assert_eq!(told(b"", b""), Some((7, 9)));
-        assert_eq!(told(b"", b"NATS/1.0 503\r\n\r\n"), None);
-        assert_eq!(told(b"gone", b""), None);
+    fn status_messages_are_not_confirmations() {
+        let subject = inbox_of(ReaderKind::Stomp, 1, 7, (2, 5, "a = 1")) + ".9";
+        let parse = |reply: &[u8], body: &[u8]| parse_confirmation(subject.as_bytes(), reply, body);
+        assert_eq!(parse(b"", b""), Some((7, 9)));
+        assert_eq!(parse(b"", b"NATS/1.0 503\r\n\r\n"), None);
+        assert_eq!(parse(b"gone", b""), None);
     }
 
     #[test]
-    fn inboxes_say_how_urgent_they_are_and_what_they_select() {
+    fn inboxes_encode_priority_and_selector() {
         for (priority, selector) in [(0, ""), (7, ""), (-3, "sp = '. > é'"), (i64::MIN, "a"), (0, "p")] {
-            let inbox = inbox_of(Side::Amqp, 1, 2, (3, priority, selector));
+            let inbox = inbox_of(ReaderKind::Amqp, 1, 2, (3, priority, selector));
             assert!(is_inbox(inbox.as_bytes()));
-            assert_eq!(urgency(inbox.as_bytes()), priority);
+            assert_eq!(reader_priority(inbox.as_bytes()), priority);
             assert_eq!(selector_of(inbox.as_bytes()).unwrap_or_default(), selector);
         }
-        assert_eq!(urgency(b"_INBOX.3p7"), 0);
+        assert_eq!(reader_priority(b"_INBOX.3p7"), 0);
     }
 }

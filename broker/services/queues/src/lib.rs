@@ -6,28 +6,28 @@
 
 mod arguments;
 mod cleanup;
+mod commands;
 mod counts;
 mod dead_letters;
 mod declarations;
 mod delays;
 mod delivery;
-mod departures;
 pub mod inboxes;
-mod life;
-mod logs;
+mod lifetime;
+mod limits;
 mod names;
 pub mod operations;
-mod orders;
+mod overflow;
 mod ownership;
 mod pattern;
+mod pending_deletions;
 pub mod permissions;
 mod policies;
-mod policy;
 mod priorities;
 mod queues;
 mod records;
-mod refused;
 mod routes;
+mod stream_queues;
 mod suspension;
 mod tickets;
 pub mod topics;
@@ -36,26 +36,26 @@ mod vhosts;
 use async_recursion::async_recursion as boxed;
 
 pub use arguments::{ArgumentError, Arguments, Inequivalent, Value};
-pub use cleanup::keeper_subject;
+pub use cleanup::keepalive_subject;
 pub use counts::Counts;
 pub use delays::delayed;
-pub use delivery::{Held, Word};
-pub use departures::{Departure, Departures};
-pub use inboxes::{Inboxes, MAX_SELECTOR_BYTES, Side, is_inbox, selector_of, urgency};
-pub use life::{Life, owner_subject};
-pub use logs::{Course, Offset, StreamFilter, is_log};
+pub use delivery::{DeliveryId, InboxNotice};
+pub use inboxes::{Inboxes, MAX_SELECTOR_BYTES, ReaderKind, is_inbox, reader_priority, selector_of};
+pub use lifetime::{Lifetime, owner_subject};
+pub use limits::{message_ttl_ns, policy_of};
 pub use mainstem_message::{DELAY, OFFSET, priority as priority_of};
 pub use names::{
-    TOPICS, is_queue, name_of, queue_of, stream_of, subject_of, subject_of_exchange, subject_of_stream,
-    topics_of,
+    TOPIC_INFIX, is_queue, name_of, queue_of, stream_of, subject_of, subject_of_exchange, subject_of_stream,
+    topic_prefix_of,
 };
+pub use overflow::MAX_COPIED_BYTES;
 pub use pattern::Pattern;
+pub use pending_deletions::{PendingDeletion, PendingDeletions};
 pub use policies::{Policy, PolicyError, applied as applied_policy, consumer_timeout};
-pub use policy::{life_ns, policy_of};
-pub use priorities::{subject_by_priority, urgent_subjects};
-pub use queues::{Backend, CONSUMER, QueueError, Queues, Wish};
+pub use priorities::{priority_subjects, subject_by_priority};
+pub use queues::{Backend, CONSUMER, QueueDeclaration, QueueError, Queues};
 pub use records::{MAX_SHORT_BLOCK_BYTES, record};
-pub use refused::MAX_COPIED_BYTES;
 pub use routes::Presence;
-pub use tickets::{Outcome, Ticket, tell_workers};
+pub use stream_queues::{Offset, StreamCursor, StreamFilter, is_stream_queue};
+pub use tickets::{Outcome, Ticket, notify_workers};
 pub use vhosts::{VHOST_STREAM, VhostError};

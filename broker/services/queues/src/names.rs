@@ -7,14 +7,14 @@ use mainstem_streams::config::StreamConfig;
 use mainstem_text::url::percent_decode_stored as unescape;
 
 /// Prefixes of a queue's stream name and of its subject.
-pub(crate) const STREAM: &str = reserved::QUEUE_PREFIX;
-const SUBJECT: &str = "$QUEUE.";
+pub(crate) const STREAM_PREFIX: &str = reserved::QUEUE_PREFIX;
+const SUBJECT_PREFIX: &str = "$QUEUE.";
 /// Separates a queue's subject from the subject of a topic message that it collects.
-pub const TOPICS: &str = ".topic.";
+pub const TOPIC_INFIX: &str = ".topic.";
 
 /// The stream name for a queue name.
 pub fn stream_of(name: &str) -> String {
-    token(STREAM, name)
+    token(STREAM_PREFIX, name)
 }
 
 /// The queue name for a stream.
@@ -24,12 +24,12 @@ pub fn name_of(stream: &StreamRef) -> String {
 
 /// The queue that a stream of this name holds, if any.
 pub fn queue_of(stream: &str) -> Option<String> {
-    stream.strip_prefix(STREAM).map(unescape)
+    stream.strip_prefix(STREAM_PREFIX).map(unescape)
 }
 
 /// The subject for publishing to a queue.
 pub fn subject_of(name: &str) -> String {
-    token(SUBJECT, name)
+    token(SUBJECT_PREFIX, name)
 }
 
 /// The subject that represents an exchange in permissions: publish means write access, subscribe means read access. Nothing is
@@ -44,18 +44,18 @@ pub fn subject_of_stream(stream: &StreamRef) -> String {
 }
 
 pub(crate) fn subject_of_name(stream: &str) -> String {
-    let name = stream.strip_prefix(STREAM).unwrap_or_default();
-    [SUBJECT, name].concat()
+    let name = stream.strip_prefix(STREAM_PREFIX).unwrap_or_default();
+    [SUBJECT_PREFIX, name].concat()
 }
 
 /// The subject prefix of the topic messages that a queue collects.
-pub fn topics_of(stream: &StreamRef) -> String {
-    subject_of_stream(stream) + TOPICS
+pub fn topic_prefix_of(stream: &StreamRef) -> String {
+    subject_of_stream(stream) + TOPIC_INFIX
 }
 
 /// The topic filters of a durable subscription's queue.
 pub(crate) fn collected_topics(config: &StreamConfig) -> Vec<Vec<u8>> {
-    let prefix = subject_of_name(&config.name) + TOPICS;
+    let prefix = subject_of_name(&config.name) + TOPIC_INFIX;
     config
         .subjects
         .iter()
@@ -68,7 +68,7 @@ pub fn is_queue(stream: &StreamRef) -> bool {
 }
 
 pub(crate) fn is_queue_name(stream: &str) -> bool {
-    stream.starts_with(STREAM)
+    stream.starts_with(STREAM_PREFIX)
 }
 
 /// Escapes `name` as a single token and prepends `prefix`. This is on the per-message path.

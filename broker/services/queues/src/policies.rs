@@ -19,21 +19,21 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use crate::arguments::{ArgumentError, Arguments, CONSUMER_TIMEOUT, DELIVERY_LIMIT, QUEUE_TYPE, Value};
-use crate::orders::Order;
+use crate::commands::QueueCommand;
+use crate::limits::refine_limits;
 use crate::pattern::Pattern;
 use crate::permissions::{self, Denied};
-use crate::policy::refine_limits;
 use crate::priorities::MAX_PRIORITY;
 use crate::queues::Queues;
 use crate::{delays, names};
 
 /// The stream whose metadata holds an account's policies.
-pub(crate) const STREAM: &str = reserved::POLICIES;
+pub(crate) const POLICY_STREAM: &str = reserved::POLICIES;
 /// Queue metadata: the key for the applied policy's name, and the key prefix for its arguments.
-const APPLIED: &str = "mainstem.policy";
-const TOLD: &str = "mainstem.policy.";
+const APPLIED_KEY: &str = "mainstem.policy";
+const ARGUMENT_KEY_PREFIX: &str = "mainstem.policy.";
 /// The user who set that policy.
-const OWNER: &str = "mainstem.policy_owner";
+const OWNER_KEY: &str = "mainstem.policy_owner";
 /// The limit of a quorum queue for which neither an argument nor a policy sets one. Older queues have none.
 pub(crate) const DEFAULT_DELIVERY_LIMIT: (&str, &str) = ("mainstem.queue.default_delivery_limit", "20");
 const DEFAULT_CONSUMER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -46,7 +46,7 @@ const OTHER_KEYS: [&str; 4] = [
     "target-group-size",
 ];
 /// Arguments that cannot change after a queue is declared.
-const FIXED: [&str; 2] = [QUEUE_TYPE, MAX_PRIORITY];
+const IMMUTABLE_ARGUMENTS: [&str; 2] = [QUEUE_TYPE, MAX_PRIORITY];
 
 /// A policy in RabbitMQ's definitions format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ fn all() -> Box<str> {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum PolicyError {
     #[error("policy name is required")]
-    Nameless,
+    MissingName,
     #[error("alternate-exchange must be a string")]
     Alternate,
     #[error("this policy requires all nodes to be upgraded")]
@@ -109,9 +109,9 @@ impl ExchangePolicies {
     /// Returns `None` if no policy sets an alternate exchange.
     pub(crate) fn of(metadata: &Metadata) -> Option<Self> {
         let policies =
-            of_metadata(metadata).filter(|policy| matches!(&*policy.apply_to, "exchanges" | "all"));
+            parse_policies(metadata).filter(|policy| matches!(&*policy.apply_to, "exchanges" | "all"));
         let mut all: Vec<_> = policies
-            .filter_map(|policy| Some((policy.read().ok()?.pattern, policy)))
+            .filter_map(|policy| Some((policy.validate().ok()?.pattern, policy)))
             .collect();
         all.sort_by_key(|(_, policy)| policy.priority);
         all.iter()
@@ -137,9 +137,9 @@ impl Policy {
             || Arguments::new(rule.arguments.iter().map(|(name, value)| (name, value.clone()))).is_err()
     }
 
-    fn read(&self) -> Result<Rule, PolicyError> {
+    fn validate(&self) -> Result<Rule, PolicyError> {
         if self.name.is_empty() {
-            return Err(PolicyError::Nameless);
+            return Err(PolicyError::MissingName);
         }
         let pattern =
             Pattern::new(&self.pattern).map_err(|error| PolicyError::Pattern(self.pattern.clone(), error))?;
@@ -158,13 +158,16 @@ impl Policy {
             return Err(PolicyError::Alternate);
         }
         // Ignore RabbitMQ's `ha-` keys, because all queues are replicated.
-        let of_queues = self
+        let queue_keys = self
             .definition
             .iter()
             .filter(|(name, _)| !name.starts_with("ha-") && !OTHER_KEYS.contains(&name.as_str()));
-        let given = of_queues.map(|(name, value)| (format!("x-{name}"), Value::from(value)));
+        let given = queue_keys.map(|(name, value)| (format!("x-{name}"), Value::from(value)));
         let arguments = Arguments::partial(given)?;
-        if let Some((name, _)) = arguments.iter().find(|(name, _)| FIXED.contains(name)) {
+        if let Some((name, _)) = arguments
+            .iter()
+            .find(|(name, _)| IMMUTABLE_ARGUMENTS.contains(name))
+        {
             return Err(PolicyError::Fixed(name));
         }
         Ok(Rule {
@@ -176,7 +179,7 @@ impl Policy {
 }
 
 /// Parses the policies in the metadata of `$POLICIES`, in name order.
-fn of_metadata(metadata: &Metadata) -> impl Iterator<Item = Policy> {
+fn parse_policies(metadata: &Metadata) -> impl Iterator<Item = Policy> {
     // Users can edit stream metadata, so ignore invalid entries.
     metadata
         .values()
@@ -187,37 +190,44 @@ fn of_metadata(metadata: &Metadata) -> impl Iterator<Item = Policy> {
 fn compile(policies: &[Policy]) -> Vec<(&Policy, Rule)> {
     policies
         .iter()
-        .filter_map(|policy| Some((policy, policy.read().ok()?)))
+        .filter_map(|policy| Some((policy, policy.validate().ok()?)))
         .collect()
 }
 
 /// Applies the matching policy to a queue's stream configuration. Returns whether that changed it.
-fn govern(policies: &[Policy], queue: &str, config: &mut StreamConfig) -> bool {
+fn apply_policy(policies: &[Policy], queue: &str, config: &mut StreamConfig) -> bool {
     apply_rules(&compile(policies), queue, config)
 }
 
 fn apply_rules(rules: &[(&Policy, Rule)], queue: &str, config: &mut StreamConfig) -> bool {
-    let Some(own) = Arguments::of_metadata(&config.metadata) else {
+    let Some(own) = Arguments::from_metadata(&config.metadata) else {
         return false;
     };
     let queue_type = own.text("x-queue-type");
     let is_applicable = |policy: &Policy| {
-        !delays::is_name(queue)
+        !delays::is_delay_queue_name(queue)
             && &*policy.apply_to != "exchanges"
             && policy.definition.keys().all(|key| own.supports(key))
     };
-    let fitting = rules.iter().filter(|(policy, rule)| {
+    let matching = rules.iter().filter(|(policy, rule)| {
         let is_of_type = rule.queue_type.is_none() || rule.queue_type == queue_type.as_deref();
         is_of_type && is_applicable(policy) && rule.pattern.is_match(queue)
     });
-    let chosen = fitting.max_by_key(|(policy, _)| policy.priority);
+    let chosen = matching.max_by_key(|(policy, _)| policy.priority);
     let mut metadata = config.metadata.clone();
-    metadata.retain(|name, _| ![APPLIED, OWNER].contains(&&**name) && !name.starts_with(TOLD));
+    metadata.retain(|name, _| {
+        ![APPLIED_KEY, OWNER_KEY].contains(&&**name) && !name.starts_with(ARGUMENT_KEY_PREFIX)
+    });
     if let Some((policy, rule)) = chosen {
-        metadata.insert(APPLIED.into(), policy.name.clone());
-        metadata.extend(policy.owner.clone().map(|owner| (OWNER.into(), owner)));
-        let told = rule.arguments.iter();
-        metadata.extend(told.map(|(name, value)| (format!("{TOLD}{name}").into(), value.to_string().into())));
+        metadata.insert(APPLIED_KEY.into(), policy.name.clone());
+        metadata.extend(policy.owner.clone().map(|owner| (OWNER_KEY.into(), owner)));
+        let policy_arguments = rule.arguments.iter();
+        metadata.extend(policy_arguments.map(|(name, value)| {
+            (
+                format!("{ARGUMENT_KEY_PREFIX}{name}").into(),
+                value.to_string().into(),
+            )
+        }));
     }
     if metadata == config.metadata {
         return false;
@@ -226,27 +236,30 @@ fn apply_rules(rules: &[(&Policy, Rule)], queue: &str, config: &mut StreamConfig
     let unlimited = StreamConfig::default();
     (config.discard, config.max_msgs, config.max_bytes) =
         (unlimited.discard, unlimited.max_msgs, unlimited.max_bytes);
-    if let Some(arguments) = Arguments::in_force(&config.metadata) {
-        arguments.limit(config);
+    if let Some(arguments) = Arguments::effective(&config.metadata) {
+        arguments.apply_limits(config);
     }
     true
 }
 
 impl Arguments {
     /// The queue's declared arguments merged with its policy's. `None` for a queue created before arguments were supported.
-    pub(crate) fn in_force(metadata: &Metadata) -> Option<Self> {
-        let own = Self::of_metadata(metadata)?;
-        let told = metadata
+    pub(crate) fn effective(metadata: &Metadata) -> Option<Self> {
+        let own = Self::from_metadata(metadata)?;
+        let policy_arguments = metadata
             .iter()
-            .filter_map(|(name, text)| Some((name.strip_prefix(TOLD)?, text)));
+            .filter_map(|(name, text)| Some((name.strip_prefix(ARGUMENT_KEY_PREFIX)?, text)));
         // Earlier releases applied policies regardless of the queue's type.
-        let told = told.filter(|(name, _)| *name != DELIVERY_LIMIT || own.supports("delivery-limit"));
-        let of_policy = Self::of_texts(told.map(|(name, text)| (name, &**text)));
-        let all = own.with(of_policy);
+        let policy_arguments =
+            policy_arguments.filter(|(name, _)| *name != DELIVERY_LIMIT || own.supports("delivery-limit"));
+        let from_policy = Self::from_strings(policy_arguments.map(|(name, text)| (name, &**text)));
+        let all = own.merge_policy(from_policy);
         let default = metadata
             .get(DEFAULT_DELIVERY_LIMIT.0)
             .filter(|_| all.get(DELIVERY_LIMIT).is_none());
-        Some(all.with(Self::of_texts(default.map(|limit| (DELIVERY_LIMIT, &**limit)))))
+        Some(all.merge_policy(Self::from_strings(
+            default.map(|limit| (DELIVERY_LIMIT, &**limit)),
+        )))
     }
 }
 
@@ -254,7 +267,7 @@ impl Arguments {
 pub fn consumer_timeout(metadata: &Metadata) -> Duration {
     let settings = metadata
         .iter()
-        .filter(|(name, _)| name.strip_prefix(TOLD).unwrap_or(name) == CONSUMER_TIMEOUT);
+        .filter(|(name, _)| name.strip_prefix(ARGUMENT_KEY_PREFIX).unwrap_or(name) == CONSUMER_TIMEOUT);
     settings
         .filter_map(|(_, ms)| ms.parse().ok())
         .min()
@@ -263,12 +276,12 @@ pub fn consumer_timeout(metadata: &Metadata) -> Duration {
 
 /// The name of the policy applied to a queue.
 pub fn applied(metadata: &Metadata) -> Option<Box<str>> {
-    metadata.get(APPLIED).cloned()
+    metadata.get(APPLIED_KEY).cloned()
 }
 
 /// The owner of the policy applied to a queue.
 pub(crate) fn owner_of(metadata: &Metadata) -> Owners {
-    Owners::of(metadata.get(OWNER).map(|owner| &**owner))
+    Owners::of(metadata.get(OWNER_KEY).map(|owner| &**owner))
 }
 
 impl Queues {
@@ -285,68 +298,73 @@ impl Queues {
 
     fn stored_policies(&self, account: &str) -> Vec<Policy> {
         let streams = self.streams().ok();
-        let metadata = streams.and_then(|streams| streams.metadata(account, STREAM));
-        metadata.iter().flat_map(of_metadata).collect()
+        let metadata = streams.and_then(|streams| streams.metadata(account, POLICY_STREAM));
+        metadata.iter().flat_map(parse_policies).collect()
     }
 
     /// Creates or replaces a policy, and reapplies policies to all queues.
     ///
     /// # Errors
     /// The policy is invalid, or cannot be stored now.
-    pub async fn set_policy(&self, who: &Principal, policy: &Policy) -> Result<(), PolicyError> {
-        permissions::change_policies(who)?;
-        let account = &who.account().name;
-        let needs_format_5 = policy.needs_format_5(&policy.read()?);
-        if needs_format_5 && self.streams()?.level_5().await?.is_none() {
+    pub async fn set_policy(&self, principal: &Principal, policy: &Policy) -> Result<(), PolicyError> {
+        permissions::change_policies(principal)?;
+        let account = &principal.account().name;
+        let needs_format_5 = policy.needs_format_5(&policy.validate()?);
+        if needs_format_5 && self.streams()?.require_format_5().await?.is_none() {
             return Err(PolicyError::Format);
         }
         let config = StreamConfig {
-            name: STREAM.into(),
-            subjects: vec![STREAM.into()],
+            name: POLICY_STREAM.into(),
+            subjects: vec![POLICY_STREAM.into()],
             max_msgs: 1,
             ..StreamConfig::default()
         };
-        let stream = self.streams()?.provide(account, &config).await?;
+        let stream = self.streams()?.get_or_create(account, &config).await?;
         let policy = &Policy {
-            owner: who.user().map(Box::from),
+            owner: principal.user().map(Box::from),
             ..policy.clone()
         };
         // Strings and numbers always serialize.
         let text = serde_json::to_string(policy).unwrap_or_default();
-        self.ask_with(&stream, Order::Policy, &[policy.name.as_bytes(), text.as_bytes()])
-            .await?;
-        Ok(self.govern_all(&stream).await?)
+        self.call_with(
+            &stream,
+            QueueCommand::StorePolicy,
+            &[policy.name.as_bytes(), text.as_bytes()],
+        )
+        .await?;
+        Ok(self.apply_policies_to_all(&stream).await?)
     }
 
     /// Removes a policy and reapplies policies to all queues. Returns whether it existed.
     ///
     /// # Errors
     /// The policy stream or a queue is unavailable.
-    pub async fn remove_policy(&self, who: &Principal, name: &str) -> Result<bool, PolicyError> {
-        permissions::change_policies(who)?;
-        let account = &who.account().name;
-        let stream = match self.streams()?.look_up(account, STREAM).await {
+    pub async fn remove_policy(&self, principal: &Principal, name: &str) -> Result<bool, PolicyError> {
+        permissions::change_policies(principal)?;
+        let account = &principal.account().name;
+        let stream = match self.streams()?.look_up(account, POLICY_STREAM).await {
             Err(Error::StreamNotFound) => return Ok(false),
             found => found?,
         };
-        let is_there = self.policies(account).iter().any(|policy| &*policy.name == name);
-        self.ask_with(&stream, Order::Policy, &[name.as_bytes()]).await?;
-        self.govern_all(&stream).await?;
-        Ok(is_there)
+        let existed = self.policies(account).iter().any(|policy| &*policy.name == name);
+        self.call_with(&stream, QueueCommand::StorePolicy, &[name.as_bytes()])
+            .await?;
+        self.apply_policies_to_all(&stream).await?;
+        Ok(existed)
     }
 
     /// Applies the matching policy to a new queue's `config`. Returns whether that changed it.
-    pub(crate) fn govern_new(&self, account: &str, queue: &str, config: &mut StreamConfig) -> bool {
-        govern(&self.stored_policies(account), queue, config)
+    pub(crate) fn apply_policy_to_new(&self, account: &str, queue: &str, config: &mut StreamConfig) -> bool {
+        apply_policy(&self.stored_policies(account), queue, config)
     }
 
-    async fn govern_all(&self, policies: &StreamRef) -> Result<(), Error> {
+    async fn apply_policies_to_all(&self, policies: &StreamRef) -> Result<(), Error> {
         let (streams, account) = (self.streams()?, policies.account());
         // Every node routes by the exchange policies, so wait for all of them. This node also learns of all existing queues.
         streams.enforce(policies.id(), Instant::now()).await;
         let is_fresh = {
             // Waits for a local update that may still be applying the previous policies.
-            let _turn = self.update_turn.lock().await;
+            let _guard = self.config_update_lock.lock().await;
             // Without a quorum, no queue is skipped: the commands below are retried.
             streams.refresh().await.is_ok()
         };
@@ -357,7 +375,7 @@ impl Queues {
             .items
         {
             tokio::task::coop::consume_budget().await;
-            let governed = async {
+            let applied = async {
                 let queue = streams.find(account, &name)?;
                 // A remote leader may have an update in flight, so it always gets the command.
                 let is_current = is_fresh
@@ -368,9 +386,9 @@ impl Queues {
                 if is_current {
                     return Ok(());
                 }
-                self.order(&queue, Order::Govern).await
+                self.run_command(&queue, QueueCommand::ApplyPolicy).await
             };
-            match governed.await {
+            match applied.await {
                 Ok(()) | Err(Error::StreamNotFound) => {}
                 Err(error) => return Err(error),
             }
@@ -379,15 +397,15 @@ impl Queues {
     }
 
     /// Applies the matching policy to a queue that this node leads.
-    pub(crate) async fn govern_here(&self, account: &str, stream: &str) -> Result<(), Error> {
-        let _turn = self.update_turn.lock().await;
+    pub(crate) async fn apply_policy_on_leader(&self, account: &str, stream: &str) -> Result<(), Error> {
+        let _guard = self.config_update_lock.lock().await;
         let streams = self.streams()?;
         // Another node may have just changed the policy.
         streams.refresh().await?;
         let found = streams.find(account, stream)?;
         let config = streams.config(account, stream).ok_or(Error::StreamNotFound)?;
         let mut config = (*config).clone();
-        if govern(
+        if apply_policy(
             &self.stored_policies(account),
             &names::name_of(&found),
             &mut config,
@@ -400,13 +418,13 @@ impl Queues {
     }
 
     /// Stores a policy, or removes it if `text` is `None`. Runs on the leader of `$POLICIES`, which serializes the changes.
-    pub(crate) async fn keep_policy_here(
+    pub(crate) async fn store_policy_on_leader(
         &self,
         account: &str,
         stream: &str,
         (name, text): (&str, Option<&str>),
     ) -> Result<(), Error> {
-        let _turn = self.update_turn.lock().await;
+        let _guard = self.config_update_lock.lock().await;
         let streams = self.streams()?;
         streams.refresh().await?;
         let config = streams.config(account, stream).ok_or(Error::StreamNotFound)?;
@@ -433,7 +451,7 @@ mod tests {
     }
 
     fn queue(given: &[(&str, &str)]) -> StreamConfig {
-        let arguments = Arguments::of_headers(given.iter().copied())
+        let arguments = Arguments::from_headers(given.iter().copied())
             .unwrap()
             .unwrap_or_default();
         StreamConfig {
@@ -443,11 +461,11 @@ mod tests {
     }
 
     fn value(config: &StreamConfig, name: &str) -> Option<Value> {
-        Arguments::in_force(&config.metadata).unwrap().get(name)
+        Arguments::effective(&config.metadata).unwrap().get(name)
     }
 
     #[test]
-    fn the_highest_priority_that_fits_counts() {
+    fn highest_priority_matching_policy_applies() {
         let policies = [
             policy("all", ".*", 0, json!({ "message-ttl": 5 })),
             policy(
@@ -459,17 +477,20 @@ mod tests {
             policy("others", "^bills", 2, json!({ "max-length": 9 })),
         ];
         let mut config = queue(&[]);
-        assert!(govern(&policies, "orders.new", &mut config));
+        assert!(apply_policy(&policies, "orders.new", &mut config));
         assert_eq!(value(&config, "x-max-length"), Some(Value::Integer(7)));
         assert_eq!(value(&config, "x-message-ttl"), None);
         assert_eq!(applied(&config.metadata).as_deref(), Some("orders"));
-        assert!(!govern(&policies, "orders.new", &mut config), "it has it already");
-        assert!(govern(&[], "orders.new", &mut config));
+        assert!(
+            !apply_policy(&policies, "orders.new", &mut config),
+            "it has it already"
+        );
+        assert!(apply_policy(&[], "orders.new", &mut config));
         assert_eq!(config, queue(&[]));
     }
 
     #[test]
-    fn what_a_client_has_said_stays_and_the_smaller_limit_counts() {
+    fn declared_arguments_are_kept_and_the_smaller_limit_wins() {
         let policies = [policy(
             "p",
             "",
@@ -477,13 +498,13 @@ mod tests {
             json!({ "max-length": 7, "message-ttl": 9, "overflow": "reject-publish" }),
         )];
         let mut config = queue(&[("x-max-length", "9"), ("x-message-ttl", "5")]);
-        let own = Arguments::of_metadata(&config.metadata).unwrap();
-        assert!(govern(&policies, "q", &mut config));
+        let own = Arguments::from_metadata(&config.metadata).unwrap();
+        assert!(apply_policy(&policies, "q", &mut config));
         assert_eq!(value(&config, "x-max-length"), Some(Value::Integer(7)));
         assert_eq!(value(&config, "x-message-ttl"), Some(Value::Integer(5)));
         assert_eq!(config.max_msgs, 7, "new messages are refused");
         // A redeclaration need not include the policy's arguments.
-        assert_eq!(Arguments::of_metadata(&config.metadata), Some(own));
+        assert_eq!(Arguments::from_metadata(&config.metadata), Some(own));
     }
 
     #[test]
@@ -494,20 +515,20 @@ mod tests {
             0,
             json!({ "delivery-limit": 2, "message-ttl": 5 }),
         )];
-        assert!(!govern(&policies, "q", &mut queue(&[])));
+        assert!(!apply_policy(&policies, "q", &mut queue(&[])));
         let mut quorum = queue(&[(QUEUE_TYPE, "quorum")]);
-        assert!(!govern(&policies, "amq.delay.1024", &mut quorum));
+        assert!(!apply_policy(&policies, "amq.delay.1024", &mut quorum));
         assert_eq!(
             value(&quorum, DELIVERY_LIMIT),
             None,
             "older queues have no default"
         );
-        assert!(govern(&policies, "q", &mut quorum));
+        assert!(apply_policy(&policies, "q", &mut quorum));
     }
 
     #[test]
-    fn what_can_not_be_used_is_named() {
-        let refused = |policy: Policy| policy.read().err().unwrap().to_string();
+    fn errors_describe_the_invalid_policy() {
+        let refused = |policy: Policy| policy.validate().err().unwrap().to_string();
         assert!(refused(policy("p", "(", 0, json!({}))).starts_with("invalid pattern \"(\""));
         assert_eq!(
             refused(policy("p", "", 0, json!({ "new": 1 }))),
@@ -517,10 +538,10 @@ mod tests {
             refused(policy("p", "", 0, json!({ "max-priority": 5 }))),
             "a policy cannot set 'x-max-priority': it is fixed when the queue is declared"
         );
-        let of_users = Policy {
+        let for_users = Policy {
             apply_to: "users".into(),
             ..policy("p", "", 0, json!({}))
         };
-        assert!(refused(of_users).starts_with("a policy cannot apply to \"users\""));
+        assert!(refused(for_users).starts_with("a policy cannot apply to \"users\""));
     }
 }

@@ -8,7 +8,7 @@ use crate::names::{self, subject_of_stream};
 
 pub(crate) const MAX_PRIORITY: &str = "x-max-priority";
 /// Separates a queue's subject from a message's priority.
-const PRIORITY: &str = ".priority.";
+const PRIORITY_INFIX: &str = ".priority.";
 
 /// The subject for a message of this priority in a queue. `streams` is consulted only for a nonzero priority.
 pub fn subject_by_priority(streams: Option<&Streams>, stream: &StreamRef, priority: u8) -> String {
@@ -17,21 +17,21 @@ pub fn subject_by_priority(streams: Option<&Streams>, stream: &StreamRef, priori
         return subject;
     };
     let metadata = streams.metadata(stream.account(), stream.name());
-    let arguments = metadata.and_then(|metadata| Arguments::of_metadata(&metadata));
+    let arguments = metadata.and_then(|metadata| Arguments::from_metadata(&metadata));
     match arguments.map_or(0, |arguments| arguments.max_priority().min(priority)) {
         0 => subject,
-        priority => format!("{subject}{PRIORITY}{priority}"),
+        priority => format!("{subject}{PRIORITY_INFIX}{priority}"),
     }
 }
 
 /// As [`Outlet::urgent_subjects`](mainstem_streams::Outlet::urgent_subjects).
-pub fn urgent_subjects(config: &StreamConfig) -> Vec<Box<str>> {
-    let arguments = Arguments::of_metadata(&config.metadata).filter(|_| names::is_queue_name(&config.name));
+pub fn priority_subjects(config: &StreamConfig) -> Vec<Box<str>> {
+    let arguments = Arguments::from_metadata(&config.metadata).filter(|_| names::is_queue_name(&config.name));
     let highest = arguments.map_or(0, |arguments| arguments.max_priority());
     let subject = names::subject_of_name(&config.name);
     (1..=highest)
         .rev()
-        .map(|priority| format!("{subject}{PRIORITY}{priority}").into())
+        .map(|priority| format!("{subject}{PRIORITY_INFIX}{priority}").into())
         .collect()
 }
 
@@ -41,26 +41,26 @@ mod tests {
     use crate::priority_of;
 
     #[test]
-    fn the_highest_go_first() {
-        let config = |most| {
-            let arguments = Arguments::of_headers([(MAX_PRIORITY, most)]).unwrap().unwrap();
+    fn subjects_are_listed_highest_priority_first() {
+        let config = |max| {
+            let arguments = Arguments::from_headers([(MAX_PRIORITY, max)]).unwrap().unwrap();
             StreamConfig {
                 name: "$QUEUE_q".into(),
                 metadata: arguments.to_metadata(),
                 ..StreamConfig::default()
             }
         };
-        let subjects = urgent_subjects(&config("2"));
+        let subjects = priority_subjects(&config("2"));
         assert_eq!(
             subjects,
             ["$QUEUE.q.priority.2".into(), "$QUEUE.q.priority.1".into()] as [Box<str>; 2]
         );
-        assert!(urgent_subjects(&config("0")).is_empty());
-        assert!(urgent_subjects(&StreamConfig::default()).is_empty());
+        assert!(priority_subjects(&config("0")).is_empty());
+        assert!(priority_subjects(&StreamConfig::default()).is_empty());
     }
 
     #[test]
-    fn messages_say_their_priority() {
+    fn priority_is_read_from_the_header() {
         assert_eq!(priority_of(b"NATS/1.0\r\npriority: 7\r\n\r\n"), 7);
         assert_eq!(priority_of(b"NATS/1.0\r\npriority: high\r\n\r\n"), 0);
         assert_eq!(priority_of(b""), 0);

@@ -12,23 +12,23 @@ use mainstem_routing::Router;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig};
 use mainstem_streams::error::Error;
-use mainstem_streams::{Action, Asked, Level2, OWNED_KEY, PublishBatch, Sharing, StreamRef, Streams};
+use mainstem_streams::{Action, CallResponse, Format2, OWNED_KEY, PublishBatch, Sharing, StreamRef, Streams};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::arguments::{Arguments, Inequivalent, QUEUE_TYPE, QUORUM};
 use crate::cleanup::{DECLARED_KEY, clock_us};
-use crate::dead_letters::{Toll, UnderWay};
-use crate::departures::Departures;
-use crate::life::Life;
-use crate::logs;
-use crate::names::{self, TOPICS};
-use crate::orders::{self, Asked as Question, Order};
+use crate::commands::{self, QueueCommand, QueueRequest};
+use crate::dead_letters::{DeathCounts, InFlightPublishes};
+use crate::lifetime::Lifetime;
+use crate::limits::refine_limits;
+use crate::names::{self, TOPIC_INFIX};
+use crate::pending_deletions::PendingDeletions;
 use crate::permissions::Denied;
 use crate::policies;
-use crate::policy::refine_limits;
 use crate::routes::QueueRoutes;
+use crate::stream_queues;
 use crate::suspension::{self, Suspensions};
 
 /// The name of each queue stream's single consumer.
@@ -39,23 +39,23 @@ const ACK_WAIT_NS: i64 = 1_800_000_000_000;
 /// Maximum pending pull requests per queue.
 const MAX_WAITING: i64 = 65_536;
 /// Timeout for finding or creating a queue, and the delay between attempts.
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(50);
+const DECLARE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a command is retried while the queue's leadership changes.
-const HANDOVER: Duration = Duration::from_secs(3);
+const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay after a failure to recreate a queue's consumer.
-const NO_CONSUMER: Duration = Duration::from_secs(1);
+const CONSUMER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A client's request to find or create a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Wish {
+pub struct QueueDeclaration {
     pub name: Box<str>,
     /// Creates the queue if it does not exist.
-    pub is_made: bool,
+    pub create_if_missing: bool,
     /// Topic filters whose messages the queue collects. If empty, any existing queue matches.
     pub topics: Vec<Vec<u8>>,
     /// The lifetime of a newly created queue.
-    pub life: Life,
+    pub lifetime: Lifetime,
     /// If `None`, any existing queue matches, and a new one has no arguments.
     pub arguments: Option<Arguments>,
     /// The exchange and binding key of the subscription that the queue serves.
@@ -64,7 +64,7 @@ pub struct Wish {
     pub is_implicit: bool,
 }
 
-impl Wish {
+impl QueueDeclaration {
     /// Matches any existing queue with this name.
     pub fn named(name: &str) -> Self {
         Self {
@@ -92,10 +92,10 @@ pub enum QueueError {
 }
 
 /// The subjects that the declared queue's stream captures.
-fn subjects(wish: &Wish) -> Vec<Box<str>> {
-    let own = names::subject_of(&wish.name);
-    let copied = |filter: &Vec<u8>| format!("{own}{TOPICS}{}", String::from_utf8_lossy(filter)).into();
-    let copied = wish.topics.iter().map(copied);
+fn subjects(declaration: &QueueDeclaration) -> Vec<Box<str>> {
+    let own = names::subject_of(&declaration.name);
+    let copied = |filter: &Vec<u8>| format!("{own}{TOPIC_INFIX}{}", String::from_utf8_lossy(filter)).into();
+    let copied = declaration.topics.iter().map(copied);
     copied.chain([own.clone().into()]).collect()
 }
 
@@ -111,10 +111,10 @@ pub struct Backend {
 
 impl Backend {
     /// Starts a message that is written once for several queues. With an `id`, that requires format 4.
-    pub fn share(&self, batch: &mut PublishBatch, level: Level2, id: &[u8]) -> Sharing {
-        match (!id.is_empty()).then(|| self.streams.try_level_4()).flatten() {
-            Some(level) => batch.share_conditional(level),
-            None => batch.share(level),
+    pub fn share(&self, batch: &mut PublishBatch, format: Format2, id: &[u8]) -> Sharing {
+        match (!id.is_empty()).then(|| self.streams.try_format_4()).flatten() {
+            Some(format) => batch.share_conditional(format),
+            None => batch.share(format),
         }
     }
 }
@@ -125,12 +125,12 @@ pub struct Queues {
     topologies: OnceLock<Weak<Topologies>>,
     pub(crate) suspensions: Arc<Suspensions>,
     pub(crate) routes: QueueRoutes,
-    pub(crate) under_way: UnderWay,
-    pub(crate) toll: Toll,
-    pub departures: Arc<Departures>,
+    pub(crate) in_flight: InFlightPublishes,
+    pub(crate) death_counts: DeathCounts,
+    pub pending_deletions: Arc<PendingDeletions>,
     pub(crate) declared: Mutex<HashMap<StreamId, u64>>,
     /// Serializes read-modify-write updates of stream configurations.
-    pub(crate) update_turn: tokio::sync::Mutex<()>,
+    pub(crate) config_update_lock: tokio::sync::Mutex<()>,
 }
 
 impl Queues {
@@ -140,11 +140,11 @@ impl Queues {
             topologies: OnceLock::new(),
             suspensions: Arc::new(Suspensions::new(node, access)),
             routes: QueueRoutes::new(router),
-            under_way: UnderWay::default(),
-            toll: Toll::default(),
-            departures: Arc::default(),
+            in_flight: InFlightPublishes::default(),
+            death_counts: DeathCounts::default(),
+            pending_deletions: Arc::default(),
             declared: Mutex::default(),
-            update_turn: tokio::sync::Mutex::default(),
+            config_update_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -178,30 +178,30 @@ impl Queues {
     }
 
     /// Handles a request from another node. `None` makes the sender retry elsewhere.
-    pub fn asked(self: &Arc<Self>, question: Bytes) -> Asked {
+    pub fn on_peer_request(self: &Arc<Self>, request: Bytes) -> CallResponse {
         let queues = Arc::clone(self);
-        Box::pin(async move { queues.answer(&question).await })
+        Box::pin(async move { queues.handle_peer_request(&request).await })
     }
 
     /// Finds or creates a queue without checking permissions. `user` owns a new one.
     ///
     /// # Errors
     /// The queue does not exist, has different arguments, or is unavailable.
-    pub(crate) async fn provide(
+    pub(crate) async fn get_or_create(
         &self,
         account: &str,
-        wish: &Wish,
+        declaration: &QueueDeclaration,
         user: Option<&str>,
     ) -> Result<StreamRef, QueueError> {
-        let until = Instant::now() + PATIENCE;
-        let stream = names::stream_of(&wish.name);
+        let deadline = Instant::now() + DECLARE_TIMEOUT;
+        let stream = names::stream_of(&declaration.name);
         loop {
-            match self.queue_once(account, &stream, wish, user).await {
+            match self.try_get_or_create(account, &stream, declaration, user).await {
                 // A new leader should be elected shortly.
                 Err(QueueError::Streams(Error::NotAvailable | Error::OutcomeUnknown))
-                    if Instant::now() < until =>
+                    if Instant::now() < deadline =>
                 {
-                    tokio::time::sleep(PAUSE).await
+                    tokio::time::sleep(RETRY_DELAY).await
                 }
                 found => return found,
             }
@@ -209,36 +209,39 @@ impl Queues {
     }
 
     #[crate::boxed]
-    async fn queue_once(
+    async fn try_get_or_create(
         &self,
         account: &str,
         name: &str,
-        wish: &Wish,
+        declaration: &QueueDeclaration,
         user: Option<&str>,
     ) -> Result<StreamRef, QueueError> {
         let streams = self.streams()?;
         let stream = match streams.look_up(account, name).await {
-            Err(Error::StreamNotFound) if wish.is_made => self.make(account, name, wish, user).await,
+            Err(Error::StreamNotFound) if declaration.create_if_missing => {
+                self.create(account, name, declaration, user).await
+            }
             found => found,
         }?;
-        if self.has_other_topics(account, wish) {
+        if self.has_other_topics(account, declaration) {
             return Err(Error::StreamNameInUse.into());
         }
         let current = streams.metadata(account, name).unwrap_or_default();
-        if let (Some(asked), Some(current)) = (&wish.arguments, Arguments::of_metadata(&current)) {
-            let checked = asked.check(&wish.name, &current);
-            checked.map_err(|differs| QueueError::Inequivalent(Box::new(differs)))?;
+        if let (Some(requested), Some(current)) = (&declaration.arguments, Arguments::from_metadata(&current))
+        {
+            let checked = requested.check_equivalent(&declaration.name, &current);
+            checked.map_err(|mismatch| QueueError::Inequivalent(Box::new(mismatch)))?;
         }
-        if self.is_log(&stream) {
+        if self.is_stream_queue(&stream) {
             return Ok(stream);
         }
-        let declared = wish
-            .life
+        let declared_marker = declaration
+            .lifetime
             .is_auto_delete
             .then_some(&b"declared"[..])
-            .filter(|_| wish.is_made);
+            .filter(|_| declaration.create_if_missing);
         match self
-            .ask_with(&stream, Order::MakeConsumer, declared.as_slice())
+            .call_with(&stream, QueueCommand::CreateConsumer, declared_marker.as_slice())
             .await
         {
             Ok(_) => Ok(stream),
@@ -249,18 +252,19 @@ impl Queues {
     }
 
     /// Whether the declaration subscribes to topics, but an existing queue of that name has different subjects.
-    pub(crate) fn has_other_topics(&self, account: &str, wish: &Wish) -> bool {
-        let streams = self.streams().ok().filter(|_| !wish.topics.is_empty());
-        let have = streams.and_then(|streams| streams.subjects(account, &names::stream_of(&wish.name)));
+    pub(crate) fn has_other_topics(&self, account: &str, declaration: &QueueDeclaration) -> bool {
+        let streams = self.streams().ok().filter(|_| !declaration.topics.is_empty());
+        let have =
+            streams.and_then(|streams| streams.subjects(account, &names::stream_of(&declaration.name)));
         have.is_some_and(|have| {
-            let want = subjects(wish);
+            let want = subjects(declaration);
             have.len() != want.len() || !want.iter().all(|subject| have.contains(subject))
         })
     }
 
     /// Whether this is a stream queue, according to this node's metadata.
-    pub fn is_log(&self, stream: &StreamRef) -> bool {
-        self.is_log_here(stream.account(), stream.name())
+    pub fn is_stream_queue(&self, stream: &StreamRef) -> bool {
+        self.is_stream_queue_by_name(stream.account(), stream.name())
     }
 
     /// Whether this was declared as a quorum queue, according to this node's metadata.
@@ -270,14 +274,14 @@ impl Queues {
         metadata.is_some_and(|metadata| metadata.get(QUEUE_TYPE).is_some_and(|kind| **kind == *QUORUM))
     }
 
-    pub(crate) fn is_log_here(&self, account: &str, stream: &str) -> bool {
+    pub(crate) fn is_stream_queue_by_name(&self, account: &str, stream: &str) -> bool {
         let streams = self.streams().ok();
         let metadata = streams.and_then(|streams| streams.metadata(account, stream));
-        metadata.is_some_and(|metadata| logs::is_log(&metadata))
+        metadata.is_some_and(|metadata| stream_queues::is_stream_queue(&metadata))
     }
 
     /// As [`Outlet::unused`](mainstem_streams::Outlet::unused): deletes the queue and its messages.
-    pub fn unused(self: &Arc<Self>, stream: &StreamRef) {
+    pub fn on_unused(self: &Arc<Self>, stream: &StreamRef) {
         let (queues, stream) = (Arc::clone(self), stream.clone());
         tokio::spawn(async move {
             if let Err(error) = queues.expire(&stream).await {
@@ -286,16 +290,16 @@ impl Queues {
         });
     }
 
-    async fn make(
+    async fn create(
         &self,
         account: &str,
         stream: &str,
-        wish: &Wish,
+        declaration: &QueueDeclaration,
         user: Option<&str>,
     ) -> Result<StreamRef, Error> {
-        let arguments = wish.arguments.clone().unwrap_or_default();
+        let arguments = declaration.arguments.clone().unwrap_or_default();
         let mut metadata = arguments.to_metadata();
-        wish.life.add_to(&mut metadata);
+        declaration.lifetime.add_to(&mut metadata);
         if arguments.text(QUEUE_TYPE).as_deref() == Some(QUORUM) {
             let (key, limit) = policies::DEFAULT_DELIVERY_LIMIT;
             metadata.insert(key.into(), limit.into());
@@ -303,21 +307,21 @@ impl Queues {
         suspension::set_owners(&mut metadata, &Owners::of(user));
         let mut config = StreamConfig {
             name: stream.into(),
-            description: wish.name.clone(),
-            subjects: subjects(wish),
+            description: declaration.name.clone(),
+            subjects: subjects(declaration),
             retention: Retention::WorkQueue,
-            storage: wish.life.storage(),
+            storage: declaration.lifetime.storage(),
             metadata,
             ..StreamConfig::default()
         };
-        arguments.limit(&mut config);
-        self.govern_new(account, &wish.name, &mut config);
+        arguments.apply_limits(&mut config);
+        self.apply_policy_to_new(account, &declaration.name, &mut config);
         let streams = self.streams()?;
         refine_limits(&streams, &mut config, 1).await?;
-        let queue = streams.provide(account, &config).await?;
+        let queue = streams.get_or_create(account, &config).await?;
         // A concurrent policy change may have missed the new queue.
-        if self.govern_new(account, &wish.name, &mut config) {
-            self.order(&queue, Order::Govern).await?;
+        if self.apply_policy_to_new(account, &declaration.name, &mut config) {
+            self.run_command(&queue, QueueCommand::ApplyPolicy).await?;
         }
         Ok(queue)
     }
@@ -325,99 +329,99 @@ impl Queues {
     /// Recreates the queue's consumer after a reader found it missing. Returns false if the queue was deleted.
     pub async fn restore_consumer(&self, stream: &StreamRef) -> bool {
         let found = async { self.streams()?.look_up(stream.account(), stream.name()).await };
-        let is_there = match found.await {
+        let exists = match found.await {
             Ok(now) => now.id() == stream.id(),
             Err(error) => error != Error::StreamNotFound,
         };
-        if is_there && let Err(error) = self.order(stream, Order::MakeConsumer).await {
+        if exists && let Err(error) = self.run_command(stream, QueueCommand::CreateConsumer).await {
             tracing::warn!("failed to create the consumer of {stream:?}: {error}");
-            tokio::time::sleep(NO_CONSUMER).await;
+            tokio::time::sleep(CONSUMER_RETRY_DELAY).await;
         }
-        is_there
+        exists
     }
 
     /// Runs a command on the queue's leader and discards the response.
-    pub(crate) async fn order(&self, stream: &StreamRef, order: Order) -> Result<(), Error> {
-        self.ask(stream, order).await.map(drop)
+    pub(crate) async fn run_command(&self, stream: &StreamRef, command: QueueCommand) -> Result<(), Error> {
+        self.call(stream, command).await.map(drop)
     }
 
     /// Runs a command on the queue's leader and returns the response.
-    pub(crate) async fn ask(&self, stream: &StreamRef, order: Order) -> Result<Bytes, Error> {
-        self.ask_with(stream, order, &[]).await
+    pub(crate) async fn call(&self, stream: &StreamRef, command: QueueCommand) -> Result<Bytes, Error> {
+        self.call_with(stream, command, &[]).await
     }
 
     /// Runs a command with arguments on the queue's leader. All commands are idempotent, so it retries during a leader change.
     #[crate::boxed]
-    pub(crate) async fn ask_with(
+    pub(crate) async fn call_with(
         &self,
         stream: &StreamRef,
-        order: Order,
+        command: QueueCommand,
         rest: &[&[u8]],
     ) -> Result<Bytes, Error> {
-        let (streams, until) = (self.streams()?, Instant::now() + HANDOVER);
-        let question = orders::question(stream.account(), stream.name(), order, rest);
+        let (streams, deadline) = (self.streams()?, Instant::now() + LEADER_CHANGE_TIMEOUT);
+        let request = commands::encode_request(stream.account(), stream.name(), command, rest);
         loop {
-            match self.ask_leader(&streams, stream, question.clone()).await {
+            match self.call_leader_once(&streams, stream, request.clone()).await {
                 Err(Error::NotAvailable | Error::OutcomeUnknown)
-                    if streams.is_clustered() && Instant::now() < until =>
+                    if streams.is_clustered() && Instant::now() < deadline =>
                 {
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
-                answer => return answer,
+                response => return response,
             }
             // Stop if the queue was deleted: the command must not reach a new queue with the same name.
             streams.by_id(stream.id()).ok_or(Error::StreamNotFound)?;
         }
     }
 
-    async fn ask_leader(
+    async fn call_leader_once(
         &self,
         streams: &Streams,
         stream: &StreamRef,
-        question: Bytes,
+        encoded: Bytes,
     ) -> Result<Bytes, Error> {
-        match streams.ask_leader(stream, question.clone()).await? {
-            Some(answer) => Ok(answer),
+        match streams.call_leader(stream, encoded.clone()).await? {
+            Some(response) => Ok(response),
             None => {
-                self.obey(orders::asked(&question).map_err(|_| Error::BadRequest)?)
+                self.execute(commands::decode_request(&encoded).map_err(|_| Error::BadRequest)?)
                     .await
             }
         }
     }
 
     #[crate::boxed]
-    async fn obey<'a>(&'a self, asked: Question<'a>) -> Result<Bytes, Error> {
-        let (account, stream) = (asked.account, asked.stream);
-        match asked.order {
-            Order::MakeConsumer if self.is_log_here(account, stream) => {}
-            Order::MakeConsumer if asked.name.is_some() => {
+    async fn execute<'a>(&'a self, request: QueueRequest<'a>) -> Result<Bytes, Error> {
+        let (account, stream) = (request.account, request.stream);
+        match request.command {
+            QueueCommand::CreateConsumer if self.is_stream_queue_by_name(account, stream) => {}
+            QueueCommand::CreateConsumer if request.name.is_some() => {
                 let streams = self.streams()?;
                 let queue = streams.find(account, stream)?;
-                self.declared().insert(queue.id(), clock_us());
-                self.departures.wait(account, Some(stream)).await;
-                self.make_consumer_here(account, stream).await?;
+                self.declaration_times().insert(queue.id(), clock_us());
+                self.pending_deletions.wait(account, Some(stream)).await;
+                self.create_consumer_on_leader(account, stream).await?;
                 streams.cancel_deletion(&queue).await?;
             }
-            Order::MakeConsumer => self.make_consumer_here(account, stream).await?,
-            Order::Delete => {
-                let [id, since_us] = [asked.name, asked.text].map(|text| text?.parse().ok());
-                if !self.delete_here(account, stream, id, since_us).await? {
+            QueueCommand::CreateConsumer => self.create_consumer_on_leader(account, stream).await?,
+            QueueCommand::Delete => {
+                let [id, since_us] = [request.name, request.text].map(|text| text?.parse().ok());
+                if !self.delete_on_leader(account, stream, id, since_us).await? {
                     return Ok(Bytes::from_static(b"kept"));
                 }
             }
-            Order::Count => return self.count_here(account, stream).await,
-            Order::Purge => return self.purge_here(account, stream).await,
-            Order::Govern => self.govern_here(account, stream).await?,
-            Order::AddOwner => self.add_owner_here(account, stream, asked.name).await?,
-            Order::Policy => {
-                let policy = (asked.name.ok_or(Error::BadRequest)?, asked.text);
-                self.keep_policy_here(account, stream, policy).await?;
+            QueueCommand::Count => return self.count_on_leader(account, stream).await,
+            QueueCommand::Purge => return self.purge_on_leader(account, stream).await,
+            QueueCommand::ApplyPolicy => self.apply_policy_on_leader(account, stream).await?,
+            QueueCommand::AddOwner => self.add_owner_on_leader(account, stream, request.name).await?,
+            QueueCommand::StorePolicy => {
+                let policy = (request.name.ok_or(Error::BadRequest)?, request.text);
+                self.store_policy_on_leader(account, stream, policy).await?;
             }
         }
         Ok(Bytes::new())
     }
 
-    async fn make_consumer_here(&self, account: &str, stream: &str) -> Result<(), Error> {
+    async fn create_consumer_on_leader(&self, account: &str, stream: &str) -> Result<(), Error> {
         let streams = self.streams()?;
         let mut config = ConsumerConfig {
             durable: CONSUMER.into(),
@@ -436,16 +440,18 @@ impl Queues {
                 .metadata
                 .insert(DECLARED_KEY.into(), declared_us.to_string().into());
         }
-        let made = streams
+        let created = streams
             .create_consumer(account, stream, config, Action::CreateOrUpdate, false)
             .await;
-        made.map(drop)
+        created.map(drop)
     }
 
-    async fn answer(&self, question: &[u8]) -> Option<Bytes> {
-        match orders::asked(question) {
-            Ok(asked) if names::is_queue_name(asked.stream) || asked.stream == policies::STREAM => {
-                self.obey(asked).await.ok()
+    async fn handle_peer_request(&self, encoded: &[u8]) -> Option<Bytes> {
+        match commands::decode_request(encoded) {
+            Ok(request)
+                if names::is_queue_name(request.stream) || request.stream == policies::POLICY_STREAM =>
+            {
+                self.execute(request).await.ok()
             }
             _ => {
                 tracing::warn!("cannot decode a request from another node");

@@ -16,7 +16,7 @@ pub fn record<'a>(
     headers: &'a [u8],
     payload: &'a [u8],
 ) -> Publish<'a> {
-    let is_long = headers.len() > MAX_SHORT_BLOCK_BYTES && streams.and_then(Streams::try_level_4).is_some();
+    let is_long = headers.len() > MAX_SHORT_BLOCK_BYTES && streams.and_then(Streams::try_format_4).is_some();
     let native = Native {
         origin,
         subject,

@@ -15,24 +15,24 @@ use mainstem_streams::error::Error;
 use parking_lot::Mutex;
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
-use crate::orders::Order;
+use crate::commands::QueueCommand;
 use crate::policies::ExchangePolicies;
 use crate::queues::Queues;
 use crate::{names, permissions, policies};
 
 /// The metadata key for the users who declared a queue.
-const OWNERS: &str = "mainstem.queue.users";
+const OWNERS_KEY: &str = "mainstem.queue.users";
 
 pub(crate) fn owners_of(metadata: &Metadata) -> Owners {
     metadata
-        .get(OWNERS)
+        .get(OWNERS_KEY)
         .map_or_else(Owners::default, |text| Owners::decode(text.as_bytes()))
 }
 
 pub(crate) fn set_owners(metadata: &mut Metadata, owners: &Owners) {
     match owners.is_empty() {
-        true => metadata.remove(OWNERS),
-        false => metadata.insert(OWNERS.into(), owners.as_str().into()),
+        true => metadata.remove(OWNERS_KEY),
+        false => metadata.insert(OWNERS_KEY.into(), owners.as_str().into()),
     };
 }
 
@@ -149,7 +149,7 @@ impl Queues {
 
     /// As [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed). Call it before routing to the stream.
     pub fn stream_changed(self: &Arc<Self>, stream: &StreamRef, config: Option<&StreamConfig>) {
-        if &**stream.name() == policies::STREAM {
+        if &**stream.name() == policies::POLICY_STREAM {
             let policies = config
                 .and_then(|config| ExchangePolicies::of(&config.metadata))
                 .map(Arc::new);
@@ -165,7 +165,7 @@ impl Queues {
             });
         }
         if config.is_none() {
-            self.declared().remove(&stream.id());
+            self.declaration_times().remove(&stream.id());
             self.suspensions.subscriptions.update(stream.id(), |_| false);
             self.suspensions.dead_letters.update(stream.id(), |_| false);
         } else if names::is_queue(stream) {
@@ -227,11 +227,12 @@ impl Queues {
             "dead-lettering of queue",
             queue,
             |config| {
-                let own = Arguments::of_metadata(&config.metadata)?;
+                let own = Arguments::from_metadata(&config.metadata)?;
                 revoked(owners_of(&config.metadata), &own).or_else(|| {
                     let target = [DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY];
-                    let changed = Arguments::in_force(&config.metadata)
-                        .filter(|in_force| target.iter().any(|name| in_force.text(name) != own.text(name)))?;
+                    let changed = Arguments::effective(&config.metadata).filter(|effective| {
+                        target.iter().any(|name| effective.text(name) != own.text(name))
+                    })?;
                     revoked(policies::owner_of(&config.metadata), &changed)
                 })
             },
@@ -256,7 +257,7 @@ impl Queues {
     fn review(
         &self,
         suspended: &Suspended,
-        what: &str,
+        label: &str,
         queue: &StreamRef,
         revoked: impl FnOnce(&StreamConfig) -> Option<Owners>,
     ) -> bool {
@@ -274,7 +275,7 @@ impl Queues {
             if is_suspended != was_suspended {
                 owners.unwrap_or_default().log_change(
                     account,
-                    &format_args!("{what} {:?}", names::name_of(queue)),
+                    &format_args!("{label} {:?}", names::name_of(queue)),
                     is_suspended,
                 );
             }
@@ -288,8 +289,8 @@ impl Queues {
         let metadata = streams
             .metadata(queue.account(), queue.name())
             .unwrap_or_default();
-        if owners_of(&metadata).joined_by(user).is_some() && streams.level_4().await?.is_some() {
-            self.ask_with(queue, Order::AddOwner, user.map(str::as_bytes).as_slice())
+        if owners_of(&metadata).joined_by(user).is_some() && streams.require_format_4().await?.is_some() {
+            self.call_with(queue, QueueCommand::AddOwner, user.map(str::as_bytes).as_slice())
                 .await?;
             streams.refresh().await?;
             self.review_queue(queue);
@@ -297,13 +298,13 @@ impl Queues {
         Ok(())
     }
 
-    pub(crate) async fn add_owner_here(
+    pub(crate) async fn add_owner_on_leader(
         &self,
         account: &str,
         stream: &str,
         user: Option<&str>,
     ) -> Result<(), Error> {
-        let _turn = self.update_turn.lock().await;
+        let _guard = self.config_update_lock.lock().await;
         let streams = self.streams()?;
         streams.refresh().await?;
         let mut config = (*streams.config(account, stream).ok_or(Error::StreamNotFound)?).clone();

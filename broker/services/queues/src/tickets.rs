@@ -37,20 +37,24 @@ impl Ticket {
 
 /// Groups [publish outcomes](mainstem_streams::Outlet::published) by worker, and calls `on_outcomes` on each worker with its
 /// share.
-pub fn tell_workers(node: &Node, outcomes: &mut dyn Iterator<Item = Published<'_>>, tell: fn(Vec<Outcome>)) {
+pub fn notify_workers(
+    node: &Node,
+    outcomes: &mut dyn Iterator<Item = Published<'_>>,
+    on_outcomes: fn(Vec<Outcome>),
+) {
     let mut by_worker: Vec<Vec<Outcome>> = Vec::new();
     by_worker.resize_with(node.worker_count(), Vec::new);
     for Published { ticket, result, .. } in outcomes {
         if let Some(ticket) = Ticket::decode(ticket)
-            && let Some(told) = by_worker.get_mut(usize::from(ticket.worker))
+            && let Some(worker_outcomes) = by_worker.get_mut(usize::from(ticket.worker))
         {
-            told.push((ticket, result.err()));
+            worker_outcomes.push((ticket, result.err()));
         }
     }
-    for (worker, told) in by_worker.into_iter().enumerate() {
-        if !told.is_empty() {
+    for (worker, worker_outcomes) in by_worker.into_iter().enumerate() {
+        if !worker_outcomes.is_empty() {
             node.call(worker, move |worker| {
-                tell(told);
+                on_outcomes(worker_outcomes);
                 worker.finish_batch();
             });
         }
@@ -62,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tickets_come_back() {
+    fn tickets_round_trip() {
         let ticket = Ticket {
             worker: 47,
             conn: u64::MAX,

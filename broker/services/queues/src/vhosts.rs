@@ -28,7 +28,7 @@ impl Queues {
         if self.suspensions.access.users().is_required() || self.enter_vhost(name).is_some() {
             return Ok(());
         }
-        if !(1..=wire_amqp::MAX_SHORT_BYTES).contains(&name.len())
+        if !(1..=wire_amqp::MAX_SHORT_STRING_BYTES).contains(&name.len())
             || name.starts_with('$')
             || name.contains(char::is_control)
         {
@@ -38,14 +38,14 @@ impl Queues {
         if streams.accounts().len() >= MAX_ACCOUNTS {
             return Err(VhostError::TooMany);
         }
-        streams.level_5().await?.ok_or(VhostError::Format)?;
+        streams.require_format_5().await?.ok_or(VhostError::Format)?;
         let config = StreamConfig {
             name: VHOST_STREAM.into(),
             subjects: vec!["$MAINSTEM.vhost".into()],
             max_msgs: 1,
             ..StreamConfig::default()
         };
-        streams.provide(name, &config).await?;
+        streams.get_or_create(name, &config).await?;
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::dispatch::flush;
 use crate::message::OwnedMessage;
 use crate::outcomes::Waiter;
-use crate::pressure::Client;
+use crate::pressure::LocalClient;
 use crate::{Message, Routes};
 
 /// Per-account buffered bytes at which publishers are paused, and at which messages are refused.
@@ -18,13 +18,13 @@ const PAUSE_BYTES: usize = 16 << 20;
 const REFUSE_BYTES: usize = 64 << 20;
 const OVERHEAD_BYTES: usize = 256;
 /// Messages dispatched before yielding to other tasks.
-const TURN: usize = 1024;
+const DISPATCH_BATCH: usize = 1024;
 
 /// A message that counts against its account's buffer.
 pub(crate) struct Buffered {
     pub(crate) routes: Arc<Routes>,
     pub(crate) message: OwnedMessage,
-    client: Option<Client>,
+    client: Option<LocalClient>,
     bytes: usize,
     is_early: bool,
 }
@@ -35,7 +35,7 @@ impl Drop for Buffered {
             .buffered_bytes
             .fetch_sub(self.bytes, Ordering::Relaxed);
         self.routes
-            .early
+            .early_publishes
             .fetch_sub(self.is_early.into(), Ordering::Relaxed);
     }
 }
@@ -53,18 +53,18 @@ impl Backlog {
     }
 }
 
-type Select = fn(&Routes) -> &Backlog;
+type BacklogSelector = fn(&Routes) -> &Backlog;
 
 impl Buffered {
     /// Replaces a duplicate with the message that its stream stored, since their contents may differ. Returns `None` if this
     /// node cannot read it.
     async fn use_original(&mut self, stream: &StreamRef, seq: u64) -> Option<()> {
         let (streams, account, name) = (self.routes.shared.streams()?, stream.account(), stream.name());
-        if streams.ends(account, name).ok()?.last_seq < seq {
+        if streams.bounds(account, name).ok()?.last_seq < seq {
             streams.catch_up(account, name).await.ok()?;
         }
         let stored = streams
-            .get_message_here(account, name, &GetMessage::Seq(seq))
+            .get_message_local(account, name, &GetMessage::Seq(seq))
             .await
             .ok()?;
         let original = Message {
@@ -77,7 +77,7 @@ impl Buffered {
         Some(())
     }
 
-    pub(crate) fn enqueue(self, select: Select, waiter: Waiter<'static>) {
+    pub(crate) fn enqueue(self, select: BacklogSelector, waiter: Waiter<'static>) {
         let routes = Arc::clone(&self.routes);
         let backlog = select(&routes);
         let mut queue = backlog.queue.lock();
@@ -93,7 +93,7 @@ impl Routes {
     pub(crate) fn buffer(
         self: &Arc<Self>,
         message: &Message<'_>,
-        client: Option<Client>,
+        client: Option<LocalClient>,
         is_early: bool,
     ) -> Result<Buffered, Error> {
         if self.buffered_bytes.load(Ordering::Relaxed) >= REFUSE_BYTES {
@@ -101,7 +101,7 @@ impl Routes {
         }
         let bytes = message.bytes() + OVERHEAD_BYTES;
         self.buffered_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.early.fetch_add(is_early.into(), Ordering::Relaxed);
+        self.early_publishes.fetch_add(is_early.into(), Ordering::Relaxed);
         Ok(Buffered {
             routes: Arc::clone(self),
             message: OwnedMessage::new(message),
@@ -116,7 +116,7 @@ impl Routes {
         self.buffered_bytes.load(Ordering::Relaxed) >= PAUSE_BYTES
     }
 
-    async fn drain(self: Arc<Self>, select: Select) {
+    async fn drain(self: Arc<Self>, select: BacklogSelector) {
         let backlog = select(&self);
         loop {
             // Take the messages before checking the table, which must be current at some point after they arrived.
@@ -140,7 +140,7 @@ impl Routes {
                 false => Ok(()),
             };
             while !taken.is_empty() {
-                for (buffered, waiter) in taken.drain(..taken.len().min(TURN)) {
+                for (buffered, waiter) in taken.drain(..taken.len().min(DISPATCH_BATCH)) {
                     match &ready {
                         Err(error) if waiter.is_some() => {
                             self.refuse(&buffered.message.get(), waiter, error.clone())

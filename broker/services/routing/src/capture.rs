@@ -12,7 +12,7 @@ use mainstem_streams::{Error, Publishing, StreamRef};
 
 use crate::dispatch::{collector, with_batch};
 use crate::outcomes::{Staged, Waiter};
-use crate::pressure::Client;
+use crate::pressure::LocalClient;
 use crate::{Ingest, Message, Routes};
 
 /// Interprets the `Nats-*` headers of a NATS message for the stream that captures it.
@@ -38,7 +38,7 @@ fn message<'a>(run: &Run<'a>, entry: &Entry) -> Message<'a> {
 }
 
 #[inline]
-pub(crate) fn publish_of<'a>(
+pub(crate) fn publish_command<'a>(
     message: &Message<'a>,
     mut conditions: Conditions<'a>,
     prepared: Option<&'a Prepared>,
@@ -81,7 +81,7 @@ pub(crate) struct StreamTap {
 
 /// The acknowledgement path of a run's JetStream publishes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Path {
+pub(crate) enum AckPath {
     /// Acknowledged once their stream has stored them.
     Plain,
     /// Acknowledged once their other destinations have stored them too.
@@ -104,16 +104,18 @@ impl StreamTap {
 }
 
 impl Ingest {
-    pub(crate) fn path(&self, subject: &[u8]) -> Path {
+    pub(crate) fn ack_path(&self, subject: &[u8]) -> AckPath {
         let is_current = self.routes.is_current();
         let table = self.routes.table.load();
         match is_current {
-            false => Path::Early,
+            false => AckPath::Early,
             // A plain PubAck must not overtake those of early publishes.
-            true if table.has_others(subject) || self.routes.early.load(Ordering::Relaxed) > 0 => {
-                Path::Staged
+            true if table.has_other_destinations(subject)
+                || self.routes.early_publishes.load(Ordering::Relaxed) > 0 =>
+            {
+                AckPath::Staged
             }
-            true => Path::Plain,
+            true => AckPath::Plain,
         }
     }
 
@@ -122,7 +124,7 @@ impl Ingest {
         publishing: &mut Result<Publishing<'_>, Error>,
         message: &Message<'_>,
         reply: &[u8],
-        path: Path,
+        path: AckPath,
         source: Source,
     ) -> Result<(), Error> {
         let Some(conditions) = self
@@ -135,14 +137,14 @@ impl Ingest {
         };
         let publishing = publishing.as_mut().map_err(|error| error.clone())?;
         let prepared = self.prepare(message)?;
-        let publish = publish_of(message, conditions, prepared.as_ref());
-        if path == Path::Plain || reply.is_empty() {
-            publishing.push(&publish, if self.stream.is_silent() { b"" } else { reply });
+        let publish = publish_command(message, conditions, prepared.as_ref());
+        if path == AckPath::Plain || reply.is_empty() {
+            publishing.push(&publish, if self.stream.is_no_ack() { b"" } else { reply });
             return Ok(());
         }
         let staged = Staged {
             reply: reply.to_vec(),
-            ..self.staged(message, &conditions, path, Client::of(source))?
+            ..self.staged(message, &conditions, path, LocalClient::of(source))?
         };
         publishing.push(&publish, &self.routes.shared.stage(staged));
         Ok(())
@@ -153,8 +155,8 @@ impl Ingest {
         &self,
         message: &Message<'_>,
         conditions: &Conditions<'_>,
-        path: Path,
-        client: Option<Client>,
+        path: AckPath,
+        client: Option<LocalClient>,
     ) -> Result<Staged, Error> {
         let message = Message {
             at_least_once: true,
@@ -162,14 +164,14 @@ impl Ingest {
             ..*message
         };
         Ok(Staged {
-            buffered: self.routes.buffer(&message, client, path == Path::Early)?,
+            buffered: self.routes.buffer(&message, client, path == AckPath::Early)?,
             stream: self.stream.clone(),
             reply: Vec::new(),
-            may_repeat: !conditions.msg_id.is_empty(),
+            is_idempotent: !conditions.msg_id.is_empty(),
         })
     }
 
-    fn append(&self, source: Source, run: &Run<'_>, path: Path) {
+    fn append(&self, source: Source, run: &Run<'_>, path: AckPath) {
         let count = run.entries.len();
         with_batch(|batch| {
             let mut publishing = batch.to(
@@ -186,7 +188,7 @@ impl Ingest {
                 };
                 if let Err(error) = self.push(&mut publishing, &message, reply, path, source)
                     && !reply.is_empty()
-                    && !self.stream.is_silent()
+                    && !self.stream.is_no_ack()
                 {
                     self.routes.fail(reply, self.stream.name(), error);
                 }
@@ -211,12 +213,12 @@ impl Tap for StreamTap {
         });
         let to = attributed.as_ref().unwrap_or(&self.to);
         let path = if has_replies(run) {
-            to.path(run.subject)
+            to.ack_path(run.subject)
         } else {
-            Path::Plain
+            AckPath::Plain
         };
 
-        let is_staging = path != Path::Plain || allows_batches;
+        let is_staging = path != AckPath::Plain || allows_batches;
         if self.is_staging.load(Ordering::Relaxed) != is_staging {
             self.is_staging.store(is_staging, Ordering::Relaxed);
         }
@@ -286,7 +288,7 @@ impl Tap for RouteTap {
                     ..message
                 },
                 Waiter::None,
-                Client::of(source),
+                LocalClient::of(source),
             );
         }
     }

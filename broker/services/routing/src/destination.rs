@@ -45,7 +45,7 @@ pub trait Sessions: Send + Sync + 'static {
 }
 
 /// A source of routes that are stored as messages in a stream, rather than in its configuration.
-pub trait Source: Send + Sync + 'static {
+pub trait RouteSource: Send + Sync + 'static {
     /// False while routes may be missing for a reason other than an expired lease, such as loading.
     fn is_loaded(&self) -> bool {
         true
@@ -59,5 +59,5 @@ pub trait Source: Send + Sync + 'static {
 pub trait Overflow: Send + Sync + 'static {
     fn is_wanted(&self, queue: &StreamRef) -> bool;
 
-    fn take(self: Arc<Self>, queue: StreamRef, letter: DeadLetter) -> BoxFuture<'static, ()>;
+    fn dead_letter(self: Arc<Self>, queue: StreamRef, letter: DeadLetter) -> BoxFuture<'static, ()>;
 }

@@ -10,8 +10,8 @@ use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::{Cause, DeadLetter, Error, FrontId, PublishBatch, Published};
 
 use crate::forward::Chains;
-use crate::outcomes::{NEW, Waiter, copy_ticket};
-use crate::pressure::Client;
+use crate::outcomes::{SUCCESS, Waiter, copy_ticket};
+use crate::pressure::LocalClient;
 use crate::{Committed, Copies, Message, Routes, Target, is_permanent};
 
 /// Limit for the extra copies of one message, while the cluster's format does not let destinations share it.
@@ -20,7 +20,7 @@ const MAX_COPIED_BYTES: usize = 64 << 20;
 const RECORD_OVERHEAD_BYTES: usize = 34;
 
 thread_local! {
-    static BATCH: RefCell<PublishBatch> = RefCell::new(PublishBatch::of(FrontId::ROUTER));
+    static BATCH: RefCell<PublishBatch> = RefCell::new(PublishBatch::for_front(FrontId::ROUTER));
 }
 
 /// Runs `publish` on this thread's batch. Outcomes may be reported while it is borrowed, so their handlers must not publish.
@@ -35,7 +35,7 @@ pub(crate) fn flush() {
 struct Flush;
 
 impl Collector for Flush {
-    fn hand_on(&self) {
+    fn flush(&self) {
         flush();
     }
 }
@@ -52,7 +52,7 @@ impl Routes {
         &self,
         message: &Message<'_>,
         waiter: Waiter<'w>,
-        client: Option<Client>,
+        client: Option<LocalClient>,
         chains: Option<&mut Chains>,
     ) -> Option<Waiter<'w>> {
         let committed = match message.copies.map(Copies::committed).unwrap_or_default() {
@@ -64,7 +64,7 @@ impl Routes {
         let refusal = resolved
             .clone()
             .err()
-            .filter(|error| message.may_be_set_aside && is_permanent(error) && !targets.is_empty());
+            .filter(|error| message.may_quarantine && is_permanent(error) && !targets.is_empty());
         if let (Err(error), None) = (resolved, &refusal) {
             // A task, such as a forwarder, would retry an invalid message forever.
             let is_skipped = matches!(waiter, Waiter::Task(_)) && error == Error::SchemaViolation;
@@ -91,11 +91,11 @@ impl Routes {
         &self,
         message: &Message<'_>,
         waiter: Waiter<'_>,
-        client: Option<Client>,
+        client: Option<LocalClient>,
         chains: Option<&mut Chains>,
     ) {
         if let Some(waiter) = self.dispatch(message, waiter, client, chains) {
-            self.shared.complete(&self.account.name, waiter, Ok(NEW));
+            self.shared.complete(&self.account.name, waiter, Ok(SUCCESS));
         }
     }
 
@@ -121,13 +121,13 @@ impl Routes {
             .any(|group| group.len() > 1)
             .then(|| self.shared.streams())
             .flatten();
-        let (level_2, level_4) = match streams {
-            Some(streams) if message.id.is_empty() && chains.is_none() => (streams.try_level_2(), None),
+        let (format_2, format_4) = match streams {
+            Some(streams) if message.id.is_empty() && chains.is_none() => (streams.try_format_2(), None),
             // Saving a single copy is not worth activating a format, which rules out a downgrade.
-            Some(streams) if targets.len() > 2 || chains.is_some() => (None, streams.try_level_4()),
+            Some(streams) if targets.len() > 2 || chains.is_some() => (None, streams.try_format_4()),
             _ => (None, None),
         };
-        let unshared = if level_2.is_some() || level_4.is_some() {
+        let unshared = if format_2.is_some() || format_4.is_some() {
             0
         } else {
             targets.len() - groups().count()
@@ -137,7 +137,7 @@ impl Routes {
         }
         let is_retried = message.is_retry
             || matches!(
-                (&waiter, message.may_be_set_aside),
+                (&waiter, message.may_quarantine),
                 (Waiter::Task(_), _) | (Waiter::Client(_), true)
             );
         let mut payload = None;
@@ -151,23 +151,25 @@ impl Routes {
         }
         with_batch(|batch| {
             for group in groups() {
-                let sharing = match level_4 {
-                    Some(level) => Some(batch.share_conditional(level)),
-                    None => level_2.map(|level| batch.share(level)),
+                let sharing = match format_4 {
+                    Some(format) => Some(batch.share_conditional(format)),
+                    None => format_2.map(|format| batch.share(format)),
                 };
                 for target in group {
                     let native = self.record(message, target);
-                    if message.may_be_set_aside
+                    if message.may_quarantine
                         && target.stream.refuses_new()
                         && self.exceeds_capacity(target, &native)
                     {
                         self.fail(&ticket, target.stream.name(), Error::MessageTooLarge);
                         continue;
                     }
-                    let own = message
+                    let per_copy_ticket = message
                         .copies
                         .and_then(|_| copy_ticket(&ticket, target.stream.id()));
-                    let ticket = own.as_ref().map_or(&ticket[..], |own| &own[..]);
+                    let ticket = per_copy_ticket
+                        .as_ref()
+                        .map_or(&ticket[..], |per_copy_ticket| &per_copy_ticket[..]);
                     let overflowing = (!is_retried && target.stream.refuses_new())
                         .then(|| self.overflow_ticket(ticket, target, &native, &mut payload))
                         .flatten();
@@ -220,7 +222,7 @@ impl Routes {
             .filter(|overflow| overflow.is_wanted(&target.stream))?;
         let letter = DeadLetter {
             seq: 0,
-            cause: Cause::TooMany,
+            cause: Cause::MaxLength,
             origin: copy.origin,
             subject: Bytes::copy_from_slice(copy.subject),
             headers: Bytes::copy_from_slice(copy.headers),
@@ -229,7 +231,7 @@ impl Routes {
                 .get_or_insert_with(|| Bytes::copy_from_slice(copy.payload))
                 .clone(),
         };
-        Some(self.shared.overflowing(ticket, &target.stream, letter))
+        Some(self.shared.register_overflow(ticket, &target.stream, letter))
     }
 
     /// Reports a copy that was not submitted as if its stream had refused it.
@@ -251,7 +253,7 @@ impl Routes {
             && self
                 .shared
                 .streams()
-                .is_some_and(|streams| streams.try_level_4().is_some());
+                .is_some_and(|streams| streams.try_format_4().is_some());
         Native {
             origin: message.origin,
             subject: &target.subject,

@@ -12,7 +12,7 @@ const LABELS: [&str; 5] = ["unavailable", "full", "too_large", "refused", "cycle
 
 /// In the order of [`LABELS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum FailureReason {
     Unavailable,
     Full,
     TooLarge,
@@ -20,7 +20,7 @@ pub(crate) enum Reason {
     Cycle,
 }
 
-impl Reason {
+impl FailureReason {
     pub(crate) fn of(error: &Error) -> Self {
         match error {
             Error::NotAvailable | Error::OutcomeUnknown | Error::Moving | Error::TooManyRequests => {
@@ -39,7 +39,7 @@ impl Reason {
 
 /// Whether the destination would refuse the same message again, regardless of its free capacity.
 pub fn is_permanent(error: &Error) -> bool {
-    Reason::of(error) == Reason::TooLarge
+    FailureReason::of(error) == FailureReason::TooLarge
         || matches!(
             error,
             Error::SchemaViolation | Error::StreamSealed | Error::Counter(_) | Error::Api { status: 400, .. }
@@ -48,7 +48,7 @@ pub fn is_permanent(error: &Error) -> bool {
 
 /// Whether the destination is unavailable or overloaded. It may have stored the message.
 pub fn is_transient(error: &Error) -> bool {
-    Reason::of(error) == Reason::Unavailable
+    FailureReason::of(error) == FailureReason::Unavailable
 }
 
 /// For each reason, the count and the time of the last log line.
@@ -58,7 +58,7 @@ pub(crate) struct Failures(Mutex<[(u64, Option<Instant>); LABELS.len()]>);
 impl Failures {
     /// `stream` is `None` if the message failed before it had destinations.
     pub(crate) fn record(&self, account: &str, stream: Option<&str>, error: &Error) {
-        let (total, logged) = &mut self.0.lock()[Reason::of(error) as usize];
+        let (total, logged) = &mut self.0.lock()[FailureReason::of(error) as usize];
         *total += 1;
         if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged = Some(Instant::now());

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use mainstem_core::auth::Principal;
 use mainstem_core::subject::collide;
-use mainstem_core::{Gate, Injection};
+use mainstem_core::{BackpressureGate, Injection};
 use mainstem_record::Origin;
 use mainstem_streams::command::{Conditions, Cycle, Link, SourceSeq, StreamId};
-use mainstem_streams::{Error, Level4, Level6, StreamRef, Streams};
+use mainstem_streams::{Error, Format4, Format6, StreamRef, Streams};
 use tokio::sync::oneshot;
 
 use crate::dispatch::flush;
@@ -62,7 +62,7 @@ pub(crate) struct Chains {
     /// Set for `republish`, whose copies are JetStream publishes to the stream that captures them.
     republishing: Option<Arc<Streams>>,
     /// The destinations that are in a cycle with the source.
-    cycle: Option<(Level6, Vec<StreamId>)>,
+    cycle: Option<(Format6, Vec<StreamId>)>,
 }
 
 impl Chains {
@@ -83,20 +83,24 @@ impl Chains {
         destination: &StreamRef,
     ) -> Conditions<'a> {
         let cycle = match &self.cycle {
-            Some((level, members)) if members.contains(&destination.id()) => {
-                Cycle::of(*level, destination.name(), message.headers)
+            Some((format, members)) if members.contains(&destination.id()) => {
+                Cycle::classify(*format, destination.name(), message.headers)
             }
             _ => Cycle::None,
         };
         Conditions {
             link: self.link(message, destination),
             cycle,
-            ..self.requested(message, destination).unwrap_or_default()
+            ..self.header_conditions(message, destination).unwrap_or_default()
         }
     }
 
     /// The ID and the rollup of a republished message. Queues, topics and sessions ignore them, as they do in a publish.
-    fn requested<'a>(&self, message: &Message<'a>, destination: &StreamRef) -> Option<Conditions<'a>> {
+    fn header_conditions<'a>(
+        &self,
+        message: &Message<'a>,
+        destination: &StreamRef,
+    ) -> Option<Conditions<'a>> {
         let streams = self
             .republishing
             .as_ref()
@@ -141,17 +145,17 @@ pub struct Forwarder {
     chains: Chains,
     /// A message was not submitted, so later ones could advance a destination's mark past it.
     has_gap: bool,
-    gate: Arc<Gate>,
+    gate: Arc<BackpressureGate>,
 }
 
 impl Forwarder {
-    pub fn new(routes: Arc<Routes>, source: StreamId, _: Level4) -> Self {
+    pub fn new(routes: Arc<Routes>, source: StreamId, _: Format4) -> Self {
         Self {
             routes,
             source,
             chains: Chains::default(),
             has_gap: false,
-            gate: Gate::new(),
+            gate: BackpressureGate::new(),
         }
     }
 
@@ -165,8 +169,8 @@ impl Forwarder {
 
     /// Sets the source's [upstream](Streams::upstream) streams. Copies to them form a cycle, so their full outboxes must not
     /// block them.
-    pub(crate) fn set_cycle(&mut self, level: Level6, upstream: Vec<StreamId>) {
-        self.chains.cycle = Some((level, upstream));
+    pub(crate) fn set_cycle(&mut self, format: Format6, upstream: Vec<StreamId>) {
+        self.chains.cycle = Some((format, upstream));
     }
 
     /// Stores a batch and then publishes it to live subscribers. All earlier messages must be stored.

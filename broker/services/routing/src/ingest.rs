@@ -10,7 +10,7 @@ use mainstem_streams::timed::{self, Prepared};
 use mainstem_streams::{Error, Stored, StreamRef};
 
 use crate::backlog::Buffered;
-use crate::capture::{Path, publish_of};
+use crate::capture::{AckPath, publish_command};
 use crate::dispatch::with_batch;
 use crate::outcomes::member_ticket;
 use crate::{Message, Routes};
@@ -37,16 +37,16 @@ pub enum OnRefusal {
 pub type Receipt = Result<Stored, Error>;
 
 /// The receipts collected so far for one batch.
-pub(crate) struct Collecting {
+pub(crate) struct ReceiptCollector {
     pub(crate) receipts: Vec<Receipt>,
     pub(crate) remaining: usize,
     pub(crate) done: Box<dyn FnOnce(Vec<Receipt>) + Send>,
 }
 
 /// A copy of a message. Publishers pause while their account holds too many.
-pub struct Held(Buffered);
+pub struct HeldMessage(Buffered);
 
-impl Held {
+impl HeldMessage {
     pub fn message(&self) -> Message<'_> {
         self.0.message.get()
     }
@@ -67,8 +67,8 @@ impl Ingest {
 
     /// # Errors
     /// The account's buffer is full.
-    pub fn hold(&self, message: &Message<'_>) -> Result<Held, Error> {
-        self.routes.buffer(message, None, false).map(Held)
+    pub fn hold(&self, message: &Message<'_>) -> Result<HeldMessage, Error> {
+        self.routes.buffer(message, None, false).map(HeldMessage)
     }
 
     /// Validates the TTL and scheduling headers, if the stream allows either.
@@ -111,8 +111,8 @@ impl Ingest {
             .collect::<Result<Vec<_>, _>>()?;
         let mut paths = messages
             .chunk_by(|one, other| one.0.subject == other.0.subject)
-            .map(|same| self.path(same[0].0.subject));
-        let staged = match paths.find(|path| *path != Path::Plain) {
+            .map(|same| self.ack_path(same[0].0.subject));
+        let staged = match paths.find(|path| *path != AckPath::Plain) {
             Some(path) => messages
                 .iter()
                 .map(|(message, conditions)| self.staged(message, conditions, path, None))
@@ -127,7 +127,7 @@ impl Ingest {
         with_batch(|batch| {
             let bytes = messages.iter().map(|(message, _)| message.bytes()).sum();
             let mut publishing = batch.to(&self.stream, count, bytes)?;
-            let id = shared.in_flight.lock().collect(Collecting {
+            let id = shared.in_flight.lock().add_collector(ReceiptCollector {
                 receipts: vec![Err(Error::OutcomeUnknown); awaited],
                 remaining: awaited,
                 done: Box::new(done),
@@ -152,7 +152,7 @@ impl Ingest {
                     ticket = shared.stage(staged);
                 }
                 publishing.push(
-                    &publish_of(message, *conditions, prepared.get(at).and_then(Option::as_ref)),
+                    &publish_command(message, *conditions, prepared.get(at).and_then(Option::as_ref)),
                     &ticket,
                 );
             }

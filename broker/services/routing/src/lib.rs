@@ -26,10 +26,10 @@ mod undeliverable;
 
 pub use capture::Admission;
 pub use copies::{Committed, Copies};
-pub use destination::{BoxFuture, Destination, Overflow, Sessions, Source, Target};
+pub use destination::{BoxFuture, Destination, Overflow, RouteSource, Sessions, Target};
 pub use failures::{is_permanent, is_transient};
 pub use forward::{ForwardError, Forwarded, Forwarder};
-pub use ingest::{Held, Ingest, OnRefusal, Receipt};
+pub use ingest::{HeldMessage, Ingest, OnRefusal, Receipt};
 pub use message::Message;
 pub use publish::{Ack, Authorized, Publication, Sender, inject, publish, publish_live};
 pub use republish::Republisher;

@@ -39,7 +39,7 @@ pub struct Message<'a> {
     pub pipeline: Option<&'a Pipeline>,
     /// The publisher [quarantines](crate::Routes::quarantine) the message after a [permanent](crate::is_permanent) refusal. That
     /// outcome then means that all other destinations have it.
-    pub may_be_set_aside: bool,
+    pub may_quarantine: bool,
 }
 
 /// A message that outlives its publisher's read buffer.
@@ -71,7 +71,7 @@ impl OwnedMessage {
                 bypasses_taps: message.bypasses_taps,
                 is_carbon_copy: message.is_carbon_copy,
                 is_retry: message.is_retry,
-                may_be_set_aside: message.may_be_set_aside,
+                may_quarantine: message.may_quarantine,
                 ..Message::default()
             },
             subject: message.subject.into(),

@@ -9,14 +9,14 @@ use tokio::sync::oneshot;
 
 use crate::Copies;
 use crate::backlog::Buffered;
-use crate::failures::{Reason, is_permanent};
-use crate::ingest::{Collecting, Receipt};
+use crate::failures::{FailureReason, is_permanent};
+use crate::ingest::{Receipt, ReceiptCollector};
 use crate::router::Shared;
 
 pub(crate) type Outcome = Result<Stored, Error>;
 
 /// Success. A message has no single sequence across its destinations.
-pub(crate) const NEW: Stored = Stored {
+pub(crate) const SUCCESS: Stored = Stored {
     seq: 0,
     duplicate: false,
 };
@@ -76,7 +76,7 @@ enum Ticket<'a> {
     Joined(u64, Option<StreamId>),
     Staged(u64),
     /// One message of an [`Ingest::store`](crate::Ingest::store) batch. Used instead of a reply subject.
-    Member(u64, u32),
+    BatchMember(u64, u32),
     /// Wraps the ticket of a copy that becomes a dead letter if its queue is full.
     Overflowing(u64, &'a [u8]),
 }
@@ -85,7 +85,7 @@ impl<'a> Ticket<'a> {
     fn encode(self) -> Vec<u8> {
         match self {
             Self::Overflowing(id, ticket) => [&[ESCAPE, 4][..], &id.to_le_bytes(), ticket].concat(),
-            Self::Member(id, at) => [&[ESCAPE, 5][..], &id.to_le_bytes(), &at.to_le_bytes()].concat(),
+            Self::BatchMember(id, at) => [&[ESCAPE, 5][..], &id.to_le_bytes(), &at.to_le_bytes()].concat(),
             Self::Unawaited => vec![ESCAPE, 0],
             Self::Single(front, ticket) => [&[ESCAPE, 1, front.0][..], ticket].concat(),
             Self::Joined(id, None) => [&[ESCAPE, 2][..], &id.to_le_bytes()].concat(),
@@ -112,7 +112,7 @@ impl<'a> Ticket<'a> {
             }
             [5, rest @ ..] => {
                 let (id, at) = rest.split_first_chunk()?;
-                Self::Member(u64::from_le_bytes(*id), u32::from_le_bytes(at.try_into().ok()?))
+                Self::BatchMember(u64::from_le_bytes(*id), u32::from_le_bytes(at.try_into().ok()?))
             }
             _ => Self::Unawaited,
         })
@@ -120,7 +120,7 @@ impl<'a> Ticket<'a> {
 }
 
 pub(crate) fn member_ticket(id: u64, at: u32) -> Vec<u8> {
-    Ticket::Member(id, at).encode()
+    Ticket::BatchMember(id, at).encode()
 }
 
 /// The ticket of one of a message's several copies; `None` for its only copy.
@@ -137,7 +137,7 @@ pub(crate) struct InFlight {
     last_id: u64,
     joined: HashMap<u64, Join>,
     staged: HashMap<u64, Staged>,
-    collecting: HashMap<u64, Collecting>,
+    collectors: HashMap<u64, ReceiptCollector>,
     overflowing: HashMap<u64, (StreamRef, DeadLetter)>,
 }
 
@@ -154,32 +154,32 @@ pub(crate) struct Staged {
     pub(crate) stream: StreamRef,
     pub(crate) reply: Vec<u8>,
     /// The publish has a message ID, so a retry gets the same sequence.
-    pub(crate) may_repeat: bool,
+    pub(crate) is_idempotent: bool,
 }
 
 impl InFlight {
-    pub(crate) fn collect(&mut self, collecting: Collecting) -> u64 {
+    pub(crate) fn add_collector(&mut self, collector: ReceiptCollector) -> u64 {
         self.last_id += 1;
-        self.collecting.insert(self.last_id, collecting);
+        self.collectors.insert(self.last_id, collector);
         self.last_id
     }
 
     /// Records one receipt. Returns the collector once it has all of them.
-    fn receive(&mut self, id: u64, at: u32, receipt: Receipt) -> Option<Collecting> {
-        let collecting = self.collecting.get_mut(&id)?;
-        *collecting.receipts.get_mut(at as usize)? = receipt;
-        collecting.remaining -= 1;
-        if collecting.remaining > 0 {
+    fn receive(&mut self, id: u64, at: u32, receipt: Receipt) -> Option<ReceiptCollector> {
+        let collector = self.collectors.get_mut(&id)?;
+        *collector.receipts.get_mut(at as usize)? = receipt;
+        collector.remaining -= 1;
+        if collector.remaining > 0 {
             return None;
         }
-        self.collecting.remove(&id)
+        self.collectors.remove(&id)
     }
 
     fn join(&mut self, waiter: Waiter<'static>, count: usize, copies: Option<Copies>) -> u64 {
         self.last_id += 1;
         let outcome = Ok(Stored {
             duplicate: true,
-            ..NEW
+            ..SUCCESS
         });
         self.joined.insert(
             self.last_id,
@@ -195,23 +195,24 @@ impl InFlight {
 
     /// Records one copy's outcome, and returns the join after the last. Its outcome is the first error, or a duplicate if all
     /// copies were duplicates.
-    fn settle(&mut self, id: u64, stream: Option<StreamId>, outcome: Outcome) -> Option<Join> {
+    fn complete_copy(&mut self, id: u64, stream: Option<StreamId>, outcome: Outcome) -> Option<Join> {
         let join = self.joined.get_mut(&id)?;
         if let (Some(copies), Some(stream), Ok(_)) = (&join.copies, stream, &outcome) {
             copies.add(stream);
         }
         let outcome = match (&join.waiter, outcome) {
             (Waiter::Task(_), Err(error))
-                if Reason::of(&error) == Reason::TooLarge || matches!(error, Error::Counter(_)) =>
+                if FailureReason::of(&error) == FailureReason::TooLarge
+                    || matches!(error, Error::Counter(_)) =>
             {
-                Ok(NEW)
+                Ok(SUCCESS)
             }
             (_, outcome) => outcome,
         };
         if let Ok(before) = join.outcome {
             join.outcome = outcome.map(|stored| Stored {
                 duplicate: before.duplicate && stored.duplicate,
-                ..NEW
+                ..SUCCESS
             });
         } else if outcome.is_err() && join.outcome.as_ref().is_err_and(is_permanent) {
             // An error that a retry may cure takes precedence.
@@ -248,7 +249,7 @@ impl Shared {
         Ticket::Staged(id).encode()
     }
 
-    pub(crate) fn overflowing(&self, ticket: &[u8], queue: &StreamRef, letter: DeadLetter) -> Vec<u8> {
+    pub(crate) fn register_overflow(&self, ticket: &[u8], queue: &StreamRef, letter: DeadLetter) -> Vec<u8> {
         let mut in_flight = self.in_flight.lock();
         in_flight.last_id += 1;
         let id = in_flight.last_id;
@@ -259,8 +260,8 @@ impl Shared {
     pub(crate) fn complete(&self, account: &str, waiter: Waiter<'_>, outcome: Outcome) {
         self.send(
             account,
-            answer(waiter, outcome)
-                .and_then(|answer| self.unless_member(answer))
+            notify_waiter(waiter, outcome)
+                .and_then(|response| self.intercept_batch_member(response))
                 .as_slice(),
         );
     }
@@ -274,21 +275,21 @@ impl Shared {
                 // NATS clients get no response for an unknown outcome.
                 let mut known =
                     plain.filter(|published| !matches!(published.result, Err(Error::OutcomeUnknown)));
-                match self.outlet() {
-                    Some(outlet) => outlet.published(FrontId::NATS, account, &mut known),
+                match self.events() {
+                    Some(events) => events.published(FrontId::NATS, account, &mut known),
                     None => known.for_each(drop),
                 }
             } else {
                 let routed = std::iter::from_fn(|| outcomes.next_if(|published| !is_plain(published)));
-                let answers: Vec<_> = routed
-                    .filter_map(|published| self.settle(account, published))
+                let responses: Vec<_> = routed
+                    .filter_map(|published| self.on_outcome(account, published))
                     .collect();
-                self.send(account, &answers);
+                self.send(account, &responses);
             }
         }
     }
 
-    fn settle<'a>(&self, account: &str, published: Published<'a>) -> Option<Answer<'a>> {
+    fn on_outcome<'a>(&self, account: &str, published: Published<'a>) -> Option<FrontResponse<'a>> {
         let Published {
             ticket,
             stream,
@@ -296,22 +297,22 @@ impl Shared {
             total,
         } = published;
         match Ticket::decode(ticket)? {
-            Ticket::Unawaited => answer(Waiter::None, self.review(account, stream, result)),
-            Ticket::Single(front, ticket) => answer(
+            Ticket::Unawaited => notify_waiter(Waiter::None, self.record_failure(account, stream, result)),
+            Ticket::Single(front, ticket) => notify_waiter(
                 Waiter::Front(front, ticket.into()),
-                self.review(account, stream, result),
+                self.record_failure(account, stream, result),
             ),
             Ticket::Joined(id, copy) => {
-                let outcome = self.review(account, stream, result);
-                let join = self.in_flight.lock().settle(id, copy, outcome)?;
-                self.unless_member(answer(join.waiter, join.outcome)?)
+                let outcome = self.record_failure(account, stream, result);
+                let join = self.in_flight.lock().complete_copy(id, copy, outcome)?;
+                self.intercept_batch_member(notify_waiter(join.waiter, join.outcome)?)
             }
             Ticket::Overflowing(id, ticket) => {
                 let (queue, letter) = self.in_flight.lock().overflowing.remove(&id)?;
                 if let (Err(Error::StoreFailed(_)), Some(overflow)) = (&result, self.overflow()) {
-                    self.runtime.spawn(overflow.take(queue, letter));
+                    self.runtime.spawn(overflow.dead_letter(queue, letter));
                 }
-                self.settle(
+                self.on_outcome(
                     account,
                     Published {
                         ticket,
@@ -323,9 +324,9 @@ impl Shared {
             }
             Ticket::Staged(id) => {
                 let staged = self.in_flight.lock().staged.remove(&id)?;
-                self.unless_member(staged.resume(result, total.into())?)
+                self.intercept_batch_member(staged.resume(result, total.into())?)
             }
-            Ticket::Member(id, at) => {
+            Ticket::BatchMember(id, at) => {
                 self.receive(id, at, result);
                 None
             }
@@ -333,29 +334,31 @@ impl Shared {
     }
 
     /// If the response is the PubAck of a batch member, records it as a receipt. Returns any other response unchanged.
-    fn unless_member<'a>(&self, answer: Answer<'a>) -> Option<Answer<'a>> {
-        let (Some(_), Some(Ticket::Member(id, at))) = (&answer.stream, Ticket::decode(&answer.ticket)) else {
-            return Some(answer);
+    fn intercept_batch_member<'a>(&self, response: FrontResponse<'a>) -> Option<FrontResponse<'a>> {
+        let (Some(_), Some(Ticket::BatchMember(id, at))) =
+            (&response.stream, Ticket::decode(&response.ticket))
+        else {
+            return Some(response);
         };
-        self.receive(id, at, answer.outcome);
+        self.receive(id, at, response.outcome);
         None
     }
 
     fn receive(&self, id: u64, at: u32, receipt: Receipt) {
         let complete = self.in_flight.lock().receive(id, at, receipt);
-        if let Some(Collecting { receipts, done, .. }) = complete {
+        if let Some(ReceiptCollector { receipts, done, .. }) = complete {
             done(receipts);
         }
     }
 
     /// Counts and logs a failed copy. A copy for a destination that has since been deleted counts as a success.
-    fn review(&self, account: &str, stream: &str, outcome: Outcome) -> Outcome {
+    fn record_failure(&self, account: &str, stream: &str, outcome: Outcome) -> Outcome {
         let is_deleted = || {
             self.streams()
                 .is_some_and(|streams| streams.config(account, stream).is_none())
         };
         match &outcome {
-            Err(Error::StreamNotFound) if is_deleted() => return Ok(NEW),
+            Err(Error::StreamNotFound) if is_deleted() => return Ok(SUCCESS),
             // `WrongLastSequence` means that an earlier forwarded copy failed, which was already recorded.
             Ok(_) | Err(Error::WrongLastSequence { .. }) => {}
             Err(error) => self.failures.record(account, Some(stream), error),
@@ -363,16 +366,16 @@ impl Shared {
         outcome
     }
 
-    fn send(&self, account: &str, answers: &[Answer<'_>]) {
-        for answers in answers.chunk_by(|one, other| one.front == other.front) {
-            let Some(outlet) = self.outlet() else { return };
-            let mut published = answers.iter().map(|answer| Published {
-                ticket: &answer.ticket,
-                stream: answer.stream.as_ref().map_or("", |stream| stream.name()),
-                result: answer.outcome.clone(),
-                total: &answer.total,
+    fn send(&self, account: &str, responses: &[FrontResponse<'_>]) {
+        for responses in responses.chunk_by(|one, other| one.front == other.front) {
+            let Some(events) = self.events() else { return };
+            let mut published = responses.iter().map(|response| Published {
+                ticket: &response.ticket,
+                stream: response.stream.as_ref().map_or("", |stream| stream.name()),
+                result: response.outcome.clone(),
+                total: &response.total,
             });
-            outlet.published(answers[0].front, account, &mut published);
+            events.published(responses[0].front, account, &mut published);
         }
     }
 }
@@ -380,22 +383,25 @@ impl Shared {
 impl Staged {
     /// Forwards the message to its other destinations once its own stream has it. Duplicates too: the first attempt may have
     /// failed between the two steps.
-    fn resume(self, outcome: Outcome, total: Box<str>) -> Option<Answer<'static>> {
+    fn resume(self, outcome: Outcome, total: Box<str>) -> Option<FrontResponse<'static>> {
         let Self {
             mut buffered,
             stream,
             reply,
-            may_repeat,
+            is_idempotent,
         } = self;
         let routes = &buffered.routes;
         let is_done = || {
             !routes.committed.is_active()
                 && routes.is_current()
-                && !routes.table.load().has_others(buffered.message.get().subject)
+                && !routes
+                    .table
+                    .load()
+                    .has_other_destinations(buffered.message.get().subject)
         };
         match outcome {
             Ok(stored) if !is_done() => {
-                if may_repeat {
+                if is_idempotent {
                     buffered.message.id = format!("stream/{}/{}", stream.id().0, stored.seq)
                         .into_bytes()
                         .into();
@@ -417,7 +423,7 @@ impl Staged {
 }
 
 /// An outcome for a frontend.
-struct Answer<'a> {
+struct FrontResponse<'a> {
     front: FrontId,
     ticket: Cow<'a, [u8]>,
     stream: Option<StreamRef>,
@@ -426,10 +432,10 @@ struct Answer<'a> {
 }
 
 /// Wakes a waiting task, or returns the response for a frontend.
-fn answer(waiter: Waiter<'_>, outcome: Outcome) -> Option<Answer<'_>> {
+fn notify_waiter(waiter: Waiter<'_>, outcome: Outcome) -> Option<FrontResponse<'_>> {
     match waiter {
         Waiter::None => None,
-        Waiter::Front(front, ticket) => Some(Answer {
+        Waiter::Front(front, ticket) => Some(FrontResponse {
             front,
             ticket,
             stream: None,
@@ -448,8 +454,8 @@ fn answer(waiter: Waiter<'_>, outcome: Outcome) -> Option<Answer<'_>> {
             total,
         } => {
             // A plain refusal would promise that nothing was stored.
-            let partial = |error| match Reason::of(&error) {
-                Reason::Unavailable => Error::OutcomeUnknown,
+            let partial = |error| match FailureReason::of(&error) {
+                FailureReason::Unavailable => Error::OutcomeUnknown,
                 _ => Error::StoreBroken(
                     format!(
                         "stored as sequence {}, but another destination refused it: {error}",
@@ -463,10 +469,15 @@ fn answer(waiter: Waiter<'_>, outcome: Outcome) -> Option<Answer<'_>> {
     }
 }
 
-fn pub_ack(reply: Vec<u8>, stream: StreamRef, outcome: Outcome, total: Box<str>) -> Option<Answer<'static>> {
-    let is_answered =
-        reply.starts_with(&[ESCAPE]) || (!stream.is_silent() && outcome != Err(Error::OutcomeUnknown));
-    is_answered.then(|| Answer {
+fn pub_ack(
+    reply: Vec<u8>,
+    stream: StreamRef,
+    outcome: Outcome,
+    total: Box<str>,
+) -> Option<FrontResponse<'static>> {
+    let needs_response =
+        reply.starts_with(&[ESCAPE]) || (!stream.is_no_ack() && outcome != Err(Error::OutcomeUnknown));
+    needs_response.then(|| FrontResponse {
         front: FrontId::NATS,
         ticket: reply.into(),
         stream: Some(stream),
@@ -481,14 +492,14 @@ mod tests {
 
     const DUPLICATE: Outcome = Ok(Stored {
         duplicate: true,
-        ..NEW
+        ..SUCCESS
     });
 
     fn joined(waiter: Waiter<'static>, [first, second]: [Outcome; 2]) -> Outcome {
         let mut in_flight = InFlight::default();
         let id = in_flight.join(waiter, 2, None);
-        assert!(in_flight.settle(id, None, first).is_none());
-        let join = in_flight.settle(id, None, second).unwrap();
+        assert!(in_flight.complete_copy(id, None, first).is_none());
+        let join = in_flight.complete_copy(id, None, second).unwrap();
         assert!(in_flight.joined.is_empty());
         join.outcome
     }
@@ -511,20 +522,20 @@ mod tests {
     #[test]
     fn a_message_succeeds_only_if_every_copy_does() {
         let failed = || Err(Error::NotAvailable);
-        assert_eq!(joined(Waiter::None, [failed(), Ok(NEW)]), failed());
-        assert_eq!(joined(Waiter::None, [Ok(NEW), failed()]), failed());
-        assert_eq!(joined(Waiter::None, [Ok(NEW), DUPLICATE]), Ok(NEW));
+        assert_eq!(joined(Waiter::None, [failed(), Ok(SUCCESS)]), failed());
+        assert_eq!(joined(Waiter::None, [Ok(SUCCESS), failed()]), failed());
+        assert_eq!(joined(Waiter::None, [Ok(SUCCESS), DUPLICATE]), Ok(SUCCESS));
         assert_eq!(joined(Waiter::None, [DUPLICATE, DUPLICATE]), DUPLICATE);
     }
 
     #[test]
-    fn only_a_task_skips_what_never_fits() {
+    fn only_a_task_skips_oversized_copies() {
         let (large, retrying) = (
             || Err(Error::MessageTooLarge),
             || Waiter::Task(oneshot::channel().0),
         );
-        assert_eq!(joined(Waiter::None, [large(), Ok(NEW)]), large());
-        assert_eq!(joined(retrying(), [large(), Ok(NEW)]), Ok(NEW));
+        assert_eq!(joined(Waiter::None, [large(), Ok(SUCCESS)]), large());
+        assert_eq!(joined(retrying(), [large(), Ok(SUCCESS)]), Ok(SUCCESS));
         assert_eq!(
             joined(retrying(), [large(), Err(Error::Moving)]),
             Err(Error::Moving)

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use mainstem_core::address;
-use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_streams::CAPTURES_KEY;
 use mainstem_streams::config::{StreamConfig, StreamSource, SubjectTransform};
 
@@ -14,13 +14,13 @@ pub fn may_read(
     filters: &[&str],
     stream: impl FnOnce() -> Option<Arc<StreamConfig>>,
 ) -> bool {
-    let is_clear = |filter: &[u8]| !principal.denies_any(filter, Reach::All);
+    let is_clear = |filter: &[u8]| !principal.denies_any(filter, WildcardScope::All);
     let mut filters = filters.iter().filter(|filter| !filter.is_empty()).peekable();
     if is_clear(b">") || (filters.peek().is_some() && filters.all(|filter| is_clear(filter.as_bytes()))) {
         return true;
     }
     let is_all_clear =
-        || !principal.denies_any(b">", Reach::Topics) && is_clear(b"$KV.>") && is_clear(b"$O.>");
+        || !principal.denies_any(b">", WildcardScope::Topics) && is_clear(b"$KV.>") && is_clear(b"$O.>");
     // Copied messages outlive changes to the origin, so only the source's own filter bounds their subjects.
     let is_source_clear = |source: &StreamSource| match &*source.filter_subject {
         "" => is_all_clear(),
@@ -68,5 +68,5 @@ pub fn may_transform(principal: &Principal, stream: &StreamConfig, transform: &S
     may_read(principal, &[transform.filter()], || {
         Some(Arc::new(stream.clone()))
     }) && (transform.dest().is_empty()
-        || principal.may_publish_all(transform.output_filter().as_bytes(), Reach::All))
+        || principal.may_publish_all(transform.output_filter().as_bytes(), WildcardScope::All))
 }

@@ -7,12 +7,12 @@ use mainstem_streams::StreamRef;
 
 /// A connection of this node.
 #[derive(Clone, Copy)]
-pub(crate) struct Client {
+pub(crate) struct LocalClient {
     pub(crate) worker: usize,
     pub(crate) conn: u64,
 }
 
-impl Client {
+impl LocalClient {
     pub(crate) fn of(source: Source) -> Option<Self> {
         (source.node == 0 && source.conn != 0).then_some(Self {
             worker: source.worker,
@@ -23,15 +23,15 @@ impl Client {
     pub(crate) fn pause_while_full(self, node: &Node, stream: StreamRef) {
         node.call(self.worker, move |worker| {
             if let Some(conn) = worker.conn(self.conn) {
-                conn.pause_while_full(Arc::new(Full(stream)));
+                conn.pause_while_full(Arc::new(BackpressureTap(stream)));
             }
         });
     }
 }
 
-struct Full(StreamRef);
+struct BackpressureTap(StreamRef);
 
-impl Tap for Full {
+impl Tap for BackpressureTap {
     fn take(&self, _: Source, _: &Run<'_>) {}
 
     fn is_full(&self) -> bool {

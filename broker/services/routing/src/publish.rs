@@ -11,9 +11,9 @@ use tokio::sync::oneshot;
 
 use crate::capture::RouteTap;
 use crate::dispatch::{collector, flush};
-use crate::outcomes::{NEW, Outcome, Waiter};
-use crate::pressure::Client;
-use crate::table::marked;
+use crate::outcomes::{Outcome, SUCCESS, Waiter};
+use crate::pressure::LocalClient;
+use crate::table::mark_stored;
 use crate::{Message, Routes};
 
 /// A publishing client.
@@ -70,7 +70,7 @@ pub fn publish(sender: Sender<'_>, message: &Message<'_>, ack: Option<Ack<'_>>) 
 /// # Errors
 /// The client may not publish to the subject.
 pub fn publish_live(sender: Sender<'_>, message: &Message<'_>) -> Result<Authorized, Forbidden> {
-    let live = Live::new(sender.routes, message);
+    let live = LiveCopy::new(sender.routes, message);
     let headers = live.headers.as_deref().unwrap_or(message.headers);
     let joined;
     let (buffer, shared, (reply, body)) = if headers.is_empty() {
@@ -81,7 +81,7 @@ pub fn publish_live(sender: Sender<'_>, message: &Message<'_>) -> Result<Authori
         (&joined[..], None, joined.split_at(live.reply.len()))
     };
     let mut publisher = Publisher::new(sender.worker, sender.conn, buffer, shared)
-        .stored_apart()
+        .skip_storing_taps()
         .delegated(sender.is_delegated);
     publisher.publish(message.subject, reply, headers.len(), body)?;
     Ok(Authorized {
@@ -128,14 +128,14 @@ impl Authorized {
             at_least_once: message.at_least_once || self.is_for_sessions,
             ..*message
         };
-        let client = Client {
+        let client = LocalClient {
             worker: sender.worker.index(),
             conn: sender.conn.id(),
         };
         if routes.submit(&message, waiter, Some(client)).is_some() {
             return false;
         }
-        sender.worker.collect_with(Some(collector()));
+        sender.worker.switch_collector(Some(collector()));
         if routes.held.is_active() && routes.is_congested() {
             sender
                 .conn
@@ -146,13 +146,13 @@ impl Authorized {
 }
 
 /// The reply subject and headers of a message's live copy.
-struct Live {
+struct LiveCopy {
     reply: Vec<u8>,
     headers: Option<Vec<u8>>,
     is_captured_request: bool,
 }
 
-impl Live {
+impl LiveCopy {
     fn new(routes: Option<&Arc<Routes>>, message: &Message<'_>) -> Self {
         let Message { subject, headers, .. } = *message;
         let reply = mainstem_message::reply::subject(headers).unwrap_or_default();
@@ -167,7 +167,7 @@ impl Live {
             && table.sessions_may_match(subject)
         {
             match message.at_least_once {
-                true => live.headers = marked(headers),
+                true => live.headers = mark_stored(headers),
                 false => live.is_captured_request = table.is_captured(subject),
             }
         }
@@ -189,7 +189,7 @@ impl Live {
 /// Publishes a broker-generated message on a node without streams.
 pub fn inject(node: &Node, account: &Arc<Account>, message: &Message<'_>) {
     let mut injection = Injection::new(account).captured();
-    Live::new(None, message).push(&mut injection, message);
+    LiveCopy::new(None, message).push(&mut injection, message);
     node.inject(injection);
 }
 
@@ -229,13 +229,13 @@ impl Routes {
         let mut live = Injection::new(&self.account);
         let message = self.push_live(&mut live, message);
         let (task, outcome) = oneshot::channel();
-        let waiter = if message.may_be_set_aside {
+        let waiter = if message.may_quarantine {
             Waiter::Client(task)
         } else {
             Waiter::Task(task)
         };
         if let Some(waiter) = self.submit(&message, waiter, None) {
-            self.shared.complete(&self.account.name, waiter, Ok(NEW));
+            self.shared.complete(&self.account.name, waiter, Ok(SUCCESS));
         }
         flush();
         Publication {
@@ -252,7 +252,7 @@ impl Routes {
         injection: &mut Injection,
         message: &Message<'a>,
     ) -> Message<'a> {
-        let live = Live::new(Some(self), message);
+        let live = LiveCopy::new(Some(self), message);
         live.push(injection, message);
         Message {
             at_least_once: message.at_least_once || live.is_captured_request,
@@ -265,7 +265,7 @@ impl Routes {
         self: &Arc<Self>,
         message: &Message<'_>,
         waiter: Waiter<'w>,
-        client: Option<Client>,
+        client: Option<LocalClient>,
     ) -> Option<Waiter<'w>> {
         if !self.held.is_active() && (!waiter.is_some() || (self.is_current() && !self.may_lack_streams())) {
             return self.dispatch(message, waiter, client, None);

@@ -5,14 +5,14 @@ use std::sync::{Arc, OnceLock, Weak};
 use foldhash::HashMap;
 use mainstem_core::Node;
 use mainstem_streams::config::StreamConfig;
-use mainstem_streams::{Error, Outlet, Published, ROUTE_LEASE, StreamRef, Streams};
+use mainstem_streams::{Error, Published, ROUTE_LEASE, StreamEvents, StreamRef, Streams};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::failures::Failures;
 use crate::outcomes::InFlight;
-use crate::undeliverable::Tally;
+use crate::undeliverable::UndeliverableStats;
 use crate::{Admission, BoxFuture, Overflow, Routes};
 
 /// The node's routing tables. One is created before each start of the stream service, so that it is notified of the existing
@@ -29,9 +29,9 @@ pub(crate) struct Shared {
     pub(crate) is_clustered: bool,
     pub(crate) in_flight: Mutex<InFlight>,
     pub(crate) failures: Failures,
-    pub(crate) undeliverable: Tally,
+    pub(crate) undeliverable: UndeliverableStats,
     overflow: OnceLock<Weak<dyn Overflow>>,
-    service: OnceLock<(Weak<Streams>, Weak<dyn Outlet>)>,
+    service: OnceLock<(Weak<Streams>, Weak<dyn StreamEvents>)>,
 }
 
 impl Shared {
@@ -43,7 +43,7 @@ impl Shared {
         self.service.get()?.0.upgrade()
     }
 
-    pub(crate) fn outlet(&self) -> Option<Arc<dyn Outlet>> {
+    pub(crate) fn events(&self) -> Option<Arc<dyn StreamEvents>> {
         self.service.get()?.1.upgrade()
     }
 }
@@ -62,7 +62,7 @@ impl Router {
             is_clustered,
             in_flight: Mutex::default(),
             failures: Failures::default(),
-            undeliverable: Tally::default(),
+            undeliverable: UndeliverableStats::default(),
             overflow: OnceLock::new(),
             service: OnceLock::new(),
         });
@@ -76,7 +76,7 @@ impl Router {
     pub fn open(&self, streams: &Arc<Streams>) {
         self.shared
             .service
-            .get_or_init(|| (Arc::downgrade(streams), Arc::downgrade(streams.outlet())));
+            .get_or_init(|| (Arc::downgrade(streams), Arc::downgrade(streams.events())));
     }
 
     pub fn set_overflow(&self, overflow: Weak<dyn Overflow>) {

@@ -16,7 +16,7 @@ use crate::capture::{RouteTap, StreamTap};
 use crate::lease::Lease;
 use crate::router::Shared;
 use crate::table::Table;
-use crate::{Destination, Message, Sessions, Source, Target};
+use crate::{Destination, Message, RouteSource, Sessions, Target};
 
 /// The durable routes of one account on this node. Matching takes no lock.
 pub struct Routes {
@@ -30,18 +30,18 @@ pub struct Routes {
     pub(crate) committed: Backlog,
     pub(crate) buffered_bytes: AtomicUsize,
     /// JetStream publishes in flight that arrived while the table was not current.
-    pub(crate) early: AtomicUsize,
+    pub(crate) early_publishes: AtomicUsize,
     registry: Mutex<Registry>,
     is_closed: AtomicBool,
 }
 
-type Named = (Vec<Vec<u8>>, Arc<dyn Destination>);
+type NamedRoute = (Vec<Vec<u8>>, Arc<dyn Destination>);
 
 /// The registrations behind the table's entries, kept so that they can be removed.
 #[derive(Default)]
 struct Registry {
     captures: HashMap<StreamId, Capture>,
-    named: HashMap<Box<str>, Named>,
+    named: HashMap<Box<str>, NamedRoute>,
     /// A single tap for all filters, so that overlapping filters capture a message only once.
     tap: Option<Arc<dyn Tap>>,
     taps: HashMap<Vec<u8>, TapId>,
@@ -62,7 +62,7 @@ impl Routes {
             held: Backlog::default(),
             committed: Backlog::default(),
             buffered_bytes: AtomicUsize::new(0),
-            early: AtomicUsize::new(0),
+            early_publishes: AtomicUsize::new(0),
 
             registry: Mutex::default(),
             is_closed: AtomicBool::new(false),
@@ -96,7 +96,7 @@ impl Routes {
     pub fn sends_pub_ack(&self, subject: &[u8]) -> bool {
         let mut found = false;
         self.table.load().streams.visit(subject, &mut |streams| {
-            found |= streams.0.iter().any(|stream| !stream.is_silent())
+            found |= streams.0.iter().any(|stream| !stream.is_no_ack())
         });
         found
     }
@@ -208,7 +208,7 @@ impl Routes {
     }
 
     /// Makes acknowledgements depend on the routes in `stream`, until it is deleted.
-    pub fn set_source(&self, stream: &StreamRef, source: Arc<dyn Source>) {
+    pub fn set_source(&self, stream: &StreamRef, source: Arc<dyn RouteSource>) {
         self.change(|_, table| {
             table.sources.retain(|(id, _)| *id != stream.id());
             table.sources.push((stream.id(), source));

@@ -8,7 +8,7 @@ use mainstem_record::Origin;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, StreamRef};
 
-use crate::{Destination, Message, Sessions, Source, Target};
+use crate::{Destination, Message, RouteSource, Sessions, Target};
 
 #[derive(Clone, Default)]
 pub(crate) struct Table {
@@ -17,7 +17,7 @@ pub(crate) struct Table {
     routes: Trie<List<Route>>,
     route_count: usize,
     pub(crate) sessions: Option<Arc<dyn Sessions>>,
-    pub(crate) sources: Vec<(StreamId, Arc<dyn Source>)>,
+    pub(crate) sources: Vec<(StreamId, Arc<dyn RouteSource>)>,
 }
 
 #[derive(Clone)]
@@ -100,7 +100,7 @@ impl Table {
     }
 
     /// Whether a JetStream publish may have a destination besides its stream.
-    pub(crate) fn has_others(&self, subject: &[u8]) -> bool {
+    pub(crate) fn has_other_destinations(&self, subject: &[u8]) -> bool {
         self.sessions_may_match(subject) || !self.destinations(subject).is_empty()
     }
 
@@ -117,7 +117,7 @@ impl Table {
                 .and_then(|sessions| sessions.target(subject))
             {
                 Some(target) => targets.push(Target {
-                    headers: marked(message.headers).map(Into::into),
+                    headers: mark_stored(message.headers).map(Into::into),
                     ..target
                 }),
                 None if is_mqtt => result = Err(Error::StreamNotFound),
@@ -156,7 +156,7 @@ impl Table {
 
 /// Adds the header that tells live MQTT subscribers to expect the message from their stream. Returns `None` if it is already
 /// present.
-pub(crate) fn marked(headers: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn mark_stored(headers: &[u8]) -> Option<Vec<u8>> {
     (!mainstem_message::is_stored(headers)).then(|| mainstem_message::with_qos(headers, 1))
 }
 
@@ -184,7 +184,7 @@ mod tests {
     fn overlapping_filters_yield_a_destination_once() {
         let (table, _) = table(&["a.*", "a.>", "*.b"]);
         assert_eq!(table.destinations(b"a.b").len(), 1);
-        assert!(!table.has_others(b"b.a"));
+        assert!(!table.has_other_destinations(b"b.a"));
         let message = Message {
             subject: b"a.b",
             ..Message::default()
@@ -195,9 +195,9 @@ mod tests {
     #[test]
     fn system_subjects_must_be_named() {
         let (table, _) = table(&[">", "$KV.a.>", "$MQTT.>"]);
-        assert!(table.has_others(b"$KV.a.key"));
-        assert!(!table.has_others(b"$KV.b.key"));
-        assert!(!table.has_others(b"$MQTT.sess.client"));
+        assert!(table.has_other_destinations(b"$KV.a.key"));
+        assert!(!table.has_other_destinations(b"$KV.b.key"));
+        assert!(!table.has_other_destinations(b"$MQTT.sess.client"));
     }
 
     #[test]

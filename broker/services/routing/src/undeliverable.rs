@@ -39,12 +39,12 @@ pub struct Undeliverable<'a> {
 }
 
 #[derive(Default)]
-pub(crate) struct Tally {
+pub(crate) struct UndeliverableStats {
     counts: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
     logged: Mutex<HashSet<String>>,
 }
 
-impl Tally {
+impl UndeliverableStats {
     fn record(&self, account: &str, item: &Undeliverable<'_>, discarded: Option<&Error>) {
         let Undeliverable {
             source,
@@ -99,7 +99,7 @@ impl Routes {
     ///
     /// # Errors
     /// The store is temporarily unavailable: try again, and do not acknowledge the message.
-    pub async fn set_aside(&self, item: &Undeliverable<'_>) -> Result<(), Error> {
+    pub async fn quarantine(&self, item: &Undeliverable<'_>) -> Result<(), Error> {
         let discarded = match self.store_undeliverable(item).await {
             Ok(()) => None,
             Err(
@@ -122,7 +122,7 @@ impl Routes {
 
     async fn store_undeliverable(&self, item: &Undeliverable<'_>) -> Result<(), Error> {
         let streams = self.shared.streams().ok_or(Error::NotAvailable)?;
-        let stream = provide(&streams, &self.account.name).await?;
+        let stream = get_or_create_stream(&streams, &self.account.name).await?;
         // One message must not displace all others.
         let max_payload = streams
             .config(&self.account.name, UNDELIVERABLE_STREAM)
@@ -166,14 +166,14 @@ impl Routes {
         // Bypass the account's limit: the backlog that fills the account may be waiting behind this message.
         let bytes = subject.len() + headers.len() + payload.len();
         with_batch(|batch| {
-            batch.to_make_room(&stream, bytes).push(&publish, &ticket);
+            batch.to_free_space(&stream, bytes).push(&publish, &ticket);
         });
         flush();
         outcome.await.unwrap_or(Err(Error::OutcomeUnknown)).map(drop)
     }
 }
 
-async fn provide(streams: &Streams, account: &str) -> Result<StreamRef, Error> {
+async fn get_or_create_stream(streams: &Streams, account: &str) -> Result<StreamRef, Error> {
     for max_bytes in SIZES {
         let config = StreamConfig {
             name: UNDELIVERABLE_STREAM.into(),
@@ -181,7 +181,7 @@ async fn provide(streams: &Streams, account: &str) -> Result<StreamRef, Error> {
             max_bytes,
             ..StreamConfig::default()
         };
-        match streams.provide(account, &config).await {
+        match streams.get_or_create(account, &config).await {
             Err(Error::StorageExceeded | Error::MaxStreamBytesExceeded) => {}
             provided => return provided,
         }

@@ -58,7 +58,7 @@ impl Right {
             Self::Configure => "configure",
             Self::Delete => "delete",
         };
-        Err(Code::Forbidden.because(match subject {
+        Err(Code::Forbidden.with_message(match subject {
             "" => format!("Not permitted to {verb} the registry"),
             _ => format!("Not permitted to {verb} subject '{subject}'"),
         }))

@@ -46,5 +46,5 @@ pub async fn compute<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static
     drop(JOBS.send(job).await);
     result
         .await
-        .map_err(|_| Code::Store.because("Internal error while processing a schema"))
+        .map_err(|_| Code::Store.with_message("Internal error while processing a schema"))
 }

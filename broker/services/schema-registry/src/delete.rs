@@ -47,7 +47,7 @@ impl Scope {
                     .any(|(other, subject)| other.starts_with(&name) && !subject.versions.is_empty())
             {
                 return Err(
-                    Code::ContextNotEmpty.because("The context has subjects, or is the default context")
+                    Code::ContextNotEmpty.with_message("The context has subjects, or is the default context")
                 );
             }
             Ok((vec![Row::Subject(name.clone(), Subject::default())], ()))
@@ -83,15 +83,15 @@ fn delete_subject(state: &State, name: &str, permanent: bool) -> Plan<Vec<u32>> 
     let subject = state.existing(name, true)?;
     state.check_writable(name)?;
     match (permanent, subject.live().next()) {
-        (true, Some(_)) => Err(Code::SubjectNotSoftDeleted.because(format!(
+        (true, Some(_)) => Err(Code::SubjectNotSoftDeleted.with_message(format!(
             "Subject '{name}' was not deleted first before being permanently deleted"
         ))),
-        (false, None) => Err(Code::SubjectSoftDeleted.because(format!(
+        (false, None) => Err(Code::SubjectSoftDeleted.with_message(format!(
             "Subject '{name}' was soft deleted.Set permanent=true to delete permanently"
         ))),
         _ => check_unreferenced(state, name, None, permanent),
     }?;
-    let row = state.changed(name, |subject| match permanent {
+    let row = state.updated_row(name, |subject| match permanent {
         true => *subject = Subject::default(),
         false => subject.versions.iter_mut().for_each(|entry| entry.deleted = true),
     });
@@ -101,21 +101,21 @@ fn delete_subject(state: &State, name: &str, permanent: bool) -> Plan<Vec<u32>> 
 
 fn delete_version(state: &State, name: &str, version: VersionId, permanent: bool) -> Plan<u32> {
     let found = state.version(name, version, true)?;
-    let (version, what) = (
+    let (version, label) = (
         found.version,
         format!("Subject '{name}' Version {}", found.version),
     );
     state.check_writable(name)?;
     match (permanent, found.deleted) {
-        (true, false) => Err(Code::VersionNotSoftDeleted.because(format!(
-            "{what} was not deleted first before being permanently deleted"
+        (true, false) => Err(Code::VersionNotSoftDeleted.with_message(format!(
+            "{label} was not deleted first before being permanently deleted"
         ))),
-        (false, true) => Err(Code::VersionSoftDeleted.because(format!(
-            "{what} was soft deleted. Set permanent=true to delete permanently"
+        (false, true) => Err(Code::VersionSoftDeleted.with_message(format!(
+            "{label} was soft deleted. Set permanent=true to delete permanently"
         ))),
         _ => check_unreferenced(state, name, Some(version), permanent),
     }?;
-    let row = state.changed(name, |subject| {
+    let row = state.updated_row(name, |subject| {
         subject
             .versions
             .iter_mut()
@@ -140,7 +140,7 @@ fn check_unreferenced(state: &State, name: &str, version: Option<u32>, permanent
     let version = version
         .map(|version| format!(",version={version}"))
         .unwrap_or_default();
-    Err(Code::Referenced.because(format!(
+    Err(Code::Referenced.with_message(format!(
         "One or more references exist to the schema {{magic=1,keytype=SCHEMA,subject={name}{version}}}."
     )))
 }

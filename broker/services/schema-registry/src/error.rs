@@ -43,7 +43,7 @@ impl Code {
         (self.number() / 100) as u16
     }
 
-    pub fn because(self, message: impl Into<String>) -> Error {
+    pub fn with_message(self, message: impl Into<String>) -> Error {
         Error {
             code: self,
             message: message.into(),
@@ -60,15 +60,15 @@ pub struct Error {
 
 impl Error {
     pub(crate) fn no_subject(subject: &str) -> Self {
-        Code::SubjectNotFound.because(format!("Subject '{subject}' not found."))
+        Code::SubjectNotFound.with_message(format!("Subject '{subject}' not found."))
     }
 
     pub(crate) fn no_version(version: u32) -> Self {
-        Code::VersionNotFound.because(format!("Version {version} not found."))
+        Code::VersionNotFound.with_message(format!("Version {version} not found."))
     }
 
     pub(crate) fn no_schema() -> Self {
-        Code::SchemaNotFound.because("Schema not found")
+        Code::SchemaNotFound.with_message("Schema not found")
     }
 }
 
@@ -78,7 +78,7 @@ impl From<mainstem_schema::Error> for Error {
             mainstem_schema::Error::TooLarge => Code::TooLarge,
             _ => Code::InvalidSchema,
         }
-        .because(error.to_string())
+        .with_message(error.to_string())
     }
 }
 
@@ -91,6 +91,6 @@ impl From<StreamError> for Error {
             StreamError::OutcomeUnknown | StreamError::TooManyRequests => Code::Timeout,
             _ => Code::Store,
         }
-        .because(format!("Schema store: {error}"))
+        .with_message(format!("Schema store: {error}"))
     }
 }

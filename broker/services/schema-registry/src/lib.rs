@@ -33,7 +33,7 @@ pub use self::register::Submission;
 pub use self::scope::Scope;
 pub use self::store::STREAM;
 use self::store::Store;
-pub use self::validator::{Expectation, Follower, Strategy, Validator};
+pub use self::validator::{ExpectedSubject, Follower, Strategy, Validator};
 pub use self::view::{Deleted, View};
 
 /// The registries of all accounts on a node. It runs no background task.

@@ -88,7 +88,7 @@ impl FromStr for VersionId {
         match text.parse() {
             Ok(number @ 1..=MAX_NUMBER) => Ok(Self::Number(number)),
             _ if text == "-1" || text.eq_ignore_ascii_case("latest") => Ok(Self::Latest),
-            _ => Err(Code::InvalidVersion.because(format!(
+            _ => Err(Code::InvalidVersion.with_message(format!(
                 "The specified version '{text:.100}' is not a valid version id. \
                  Allowed values are between [1, 2^31-1] and the string \"latest\""
             ))),
@@ -180,7 +180,7 @@ pub(crate) fn canonical_name(subject: &str) -> Result<&str, Error> {
         let message = format!(
             "A subject must have at most {MAX_SUBJECT_BYTES} bytes, no control characters and no reserved name"
         );
-        return Err(Code::InvalidSubject.because(message));
+        return Err(Code::InvalidSubject.with_message(message));
     }
     Ok(subject)
 }

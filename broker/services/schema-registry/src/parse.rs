@@ -56,7 +56,7 @@ pub fn fingerprint<'a>(parts: impl Iterator<Item = &'a str>) -> Guid {
 }
 
 pub fn too_many_references() -> Error {
-    Code::TooLarge.because(format!(
+    Code::TooLarge.with_message(format!(
         "A schema may depend on at most {MAX_REFERENCES} others, with {MAX_DEPENDENCY_BYTES} bytes in total"
     ))
 }
@@ -103,7 +103,7 @@ impl State {
             number => self.version(&subject, VersionId::Number(number as u32), true),
         };
         found.map_err(|_| {
-            Code::InvalidSchema.because(format!(
+            Code::InvalidSchema.with_message(format!(
                 "Invalid reference: subject '{subject}' has no version {}",
                 reference.version
             ))
@@ -121,7 +121,7 @@ impl State {
             Right::Read.check(principal, &reference.subject)?;
             let target = self.resolve(subject, reference)?;
             if target.definition.format != definition.format {
-                return Err(Code::InvalidSchema.because(format!(
+                return Err(Code::InvalidSchema.with_message(format!(
                     "Invalid reference: '{}' has another schema type",
                     target.subject
                 )));

@@ -72,7 +72,7 @@ impl<'a> Candidate<'a> {
                 .filter(|_| definition.metadata.is_some() || definition.rule_set.is_some());
             let latest = Definition::clone(
                 &latest
-                    .ok_or_else(|| Code::InvalidSchema.because("Empty schema"))?
+                    .ok_or_else(|| Code::InvalidSchema.with_message("Empty schema"))?
                     .definition,
             );
             definition = Definition {
@@ -85,7 +85,7 @@ impl<'a> Candidate<'a> {
             return Err(too_many_references());
         }
         if definition.bytes() - definition.schema.len() > MAX_EXTRA_BYTES {
-            return Err(Code::TooLarge.because(format!(
+            return Err(Code::TooLarge.with_message(format!(
                 "References, metadata and rules exceed {MAX_EXTRA_BYTES} bytes"
             )));
         }
@@ -154,8 +154,9 @@ impl<'a> Candidate<'a> {
         } in previous.take(level.versions())
         {
             if started.elapsed() > CHECK_TIMEOUT {
-                return Err(Code::Timeout
-                    .because("The compatibility check timed out: the subject has too many large versions"));
+                return Err(Code::Timeout.with_message(
+                    "The compatibility check timed out: the subject has too many large versions",
+                ));
             }
             let old = self.state.parse(self.principal, self.subject, &definition)?;
             if level.is_backward()
@@ -191,7 +192,7 @@ impl<'a> Candidate<'a> {
         }
         let (context, name) = split_context(subject);
         if name.is_empty() {
-            return Err(Code::InvalidSubject.because("The subject is empty"));
+            return Err(Code::InvalidSubject.with_message("The subject is empty"));
         }
         self.admit(id.is_some())?;
         let (version, id) = (self.assign_version(version, id)?, self.assign_id(id)?);
@@ -214,7 +215,7 @@ impl<'a> Candidate<'a> {
             });
             Arc::new(self.definition)
         });
-        rows.push(state.changed(subject, |changed| {
+        rows.push(state.updated_row(subject, |changed| {
             // The new version supersedes soft-deleted ones of the same schema.
             changed.versions.retain(|old| {
                 old.version != version
@@ -249,14 +250,16 @@ impl<'a> Candidate<'a> {
         state.check_space()?;
         if is_import != (state.mode(subject) == Mode::Import) {
             let needed = if is_import { "import" } else { "read-write" };
-            return Err(Code::NotPermitted.because(format!("Subject '{subject}' is not in {needed} mode")));
+            return Err(
+                Code::NotPermitted.with_message(format!("Subject '{subject}' is not in {needed} mode"))
+            );
         }
         if is_import {
             return Ok(());
         }
         for reference in &self.definition.references {
             if state.resolve(subject, reference)?.deleted {
-                return Err(Code::InvalidSchema.because(format!(
+                return Err(Code::InvalidSchema.with_message(format!(
                     "Invalid reference: that version of '{}' is deleted",
                     reference.subject
                 )));
@@ -264,7 +267,7 @@ impl<'a> Candidate<'a> {
         }
         match &*self.conflicts(None)?.join("; ") {
             "" => Ok(()),
-            details => Err(Code::Incompatible.because(format!(
+            details => Err(Code::Incompatible.with_message(format!(
                 "Schema being registered is incompatible with an earlier schema for subject \"{subject}\": {details}"
             ))),
         }
@@ -275,16 +278,16 @@ impl<'a> Candidate<'a> {
         let next = subject.versions.last().map_or(1, |last| last.version + 1);
         let version = wanted.unwrap_or(next);
         if subject.versions.len() >= MAX_VERSIONS || version > MAX_NUMBER {
-            Err(Code::NotPermitted.because(format!(
+            Err(Code::NotPermitted.with_message(format!(
                 "A subject may have {MAX_VERSIONS} versions, numbered up to {MAX_NUMBER}"
             )))
         } else if imported_id.is_none() && version != next {
-            Err(Code::InvalidSchema.because(format!("The next version is {next}, not {version}")))
+            Err(Code::InvalidSchema.with_message(format!("The next version is {next}, not {version}")))
         } else if subject
             .get(version)
             .is_some_and(|old| Some(old.id) != imported_id)
         {
-            Err(Code::IdMismatch.because(format!("Version {version} already exists with another ID")))
+            Err(Code::IdMismatch.with_message(format!("Version {version} already exists with another ID")))
         } else {
             Ok(version)
         }
@@ -297,13 +300,13 @@ impl<'a> Candidate<'a> {
         let next = context.schemas.last_key_value().map_or(1, |(last, _)| last + 1);
         let id = imported.or(context.ids.get(&self.guid).copied()).unwrap_or(next);
         if id > MAX_NUMBER {
-            Err(Code::NotPermitted.because("No schema IDs are left in this context"))
+            Err(Code::NotPermitted.with_message("No schema IDs are left in this context"))
         } else if context
             .schemas
             .get(&id)
             .is_some_and(|stored| stored.guid != self.guid)
         {
-            Err(Code::NotPermitted.because(format!("ID {id} was already assigned to another schema")))
+            Err(Code::NotPermitted.with_message(format!("ID {id} was already assigned to another schema")))
         } else {
             Ok(id)
         }

@@ -68,7 +68,7 @@ impl Row {
 
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         let mut out = vec![VERSION];
-        serde_json::to_writer(&mut out, self).map_err(|error| Code::Store.because(error.to_string()))?;
+        serde_json::to_writer(&mut out, self).map_err(|error| Code::Store.with_message(error.to_string()))?;
         Ok(out)
     }
 
@@ -77,7 +77,7 @@ impl Row {
         let row = payload
             .strip_prefix(&[VERSION])
             .and_then(|json| serde_json::from_slice(json).ok());
-        row.ok_or_else(|| Code::Store.because("The registry's stream has a row in an unknown format"))
+        row.ok_or_else(|| Code::Store.with_message("The registry's stream has a row in an unknown format"))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mainstem_core::auth::Principal;
-use mainstem_streams::Place;
+use mainstem_streams::LeaderLocation;
 
 use crate::access::Right;
 use crate::register::Candidate;
@@ -101,8 +101,8 @@ impl Scope {
     /// always win.
     pub fn remote_leader(&self) -> Option<u64> {
         let streams = self.store.streams().ok()?;
-        match streams.place_of(&streams.find(&self.store.account, STREAM).ok()?) {
-            Place::There(node) => Some(node),
+        match streams.leader_location(&streams.find(&self.store.account, STREAM).ok()?) {
+            LeaderLocation::Remote(node) => Some(node),
             _ => None,
         }
     }

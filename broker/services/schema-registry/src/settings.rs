@@ -17,7 +17,7 @@ impl Scope {
             .is_some_and(|group| group.len() > MAX_GROUP_BYTES)
         {
             return Err(Code::InvalidCompatibility
-                .because(format!("compatibilityGroup exceeds {MAX_GROUP_BYTES} bytes")));
+                .with_message(format!("compatibilityGroup exceeds {MAX_GROUP_BYTES} bytes")));
         }
         self.configure(subject, move |state, name, subject| {
             subject.config = config.clone().or(&subject.config);
@@ -47,9 +47,8 @@ impl Scope {
                     .iter()
                     .filter(|(other, _)| [&***other, split_context(other).0].contains(&name));
                 if affected.any(|(_, subject)| subject.live().next().is_some()) {
-                    return Err(
-                        Code::NotPermitted.because("Cannot import while subjects exist, unless force=true")
-                    );
+                    return Err(Code::NotPermitted
+                        .with_message("Cannot import while subjects exist, unless force=true"));
                 }
             }
             subject.mode = Some(mode);

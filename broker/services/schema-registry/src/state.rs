@@ -27,12 +27,12 @@ pub struct State {
 /// A schema context, which has its own ID space.
 #[derive(Clone, Default)]
 pub struct Context {
-    pub schemas: BTreeMap<u32, Stored>,
+    pub schemas: BTreeMap<u32, StoredSchema>,
     pub ids: BTreeMap<Guid, u32>,
 }
 
 #[derive(Clone, Default)]
-pub struct Stored {
+pub struct StoredSchema {
     pub guid: Guid,
     pub definition: Option<Arc<Definition>>,
     /// Sorted names of the subjects that have a version of this schema, including soft-deleted versions.
@@ -86,7 +86,7 @@ impl State {
         }
     }
 
-    fn stored_mut(&mut self, context: &str, id: u32) -> &mut Stored {
+    fn stored_mut(&mut self, context: &str, id: u32) -> &mut StoredSchema {
         self.contexts
             .entry(context.to_owned())
             .or_default()
@@ -94,7 +94,7 @@ impl State {
             .entry(id)
             .or_insert_with(|| {
                 self.bytes += ROW_BYTES;
-                Stored::default()
+                StoredSchema::default()
             })
     }
 
@@ -102,7 +102,7 @@ impl State {
         if self.bytes < MAX_BYTES {
             return Ok(());
         }
-        Err(Code::NotPermitted.because(format!(
+        Err(Code::NotPermitted.with_message(format!(
             "The registry is full ({MAX_BYTES} bytes): delete subjects permanently"
         )))
     }
@@ -124,7 +124,7 @@ impl State {
         subject.ok_or_else(|| Error::no_subject(name))
     }
 
-    pub fn schema(&self, context: &str, id: SchemaId) -> Option<(u32, &Stored)> {
+    pub fn schema(&self, context: &str, id: SchemaId) -> Option<(u32, &StoredSchema)> {
         let context = self.contexts.get(context)?;
         let id = match id {
             SchemaId::Id(id) => id,
@@ -170,7 +170,11 @@ impl State {
     }
 
     /// Iterates over the subject versions that use a schema.
-    pub fn uses<'a>(&'a self, id: u32, stored: &'a Stored) -> impl Iterator<Item = (&'a str, &'a Entry)> {
+    pub fn uses<'a>(
+        &'a self,
+        id: u32,
+        stored: &'a StoredSchema,
+    ) -> impl Iterator<Item = (&'a str, &'a Entry)> {
         stored.subjects.iter().flat_map(move |name| {
             self.subject(name)
                 .versions
@@ -226,14 +230,14 @@ impl State {
     pub fn check_writable(&self, subject: &str) -> Result<(), Error> {
         match self.mode(subject) {
             Mode::ReadOnly | Mode::ReadOnlyOverride => {
-                Err(Code::NotPermitted.because(format!("Subject '{subject}' is in read-only mode")))
+                Err(Code::NotPermitted.with_message(format!("Subject '{subject}' is in read-only mode")))
             }
             _ => Ok(()),
         }
     }
 
     /// Returns the row for a subject with `change` applied, without modifying the state.
-    pub fn changed(&self, name: &str, change: impl FnOnce(&mut Subject)) -> Row {
+    pub fn updated_row(&self, name: &str, change: impl FnOnce(&mut Subject)) -> Row {
         let mut subject = self.subject(name).clone();
         change(&mut subject);
         Row::Subject(name.to_owned(), subject)

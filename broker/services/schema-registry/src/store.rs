@@ -51,7 +51,7 @@ const TABLE: Schema = Schema {
             Ok(Page {
                 messages: rows.collect(),
                 next: response.next_sequence,
-                is_cut: response.has_more,
+                has_more: response.has_more,
                 ..Page::default()
             })
         },
@@ -68,14 +68,14 @@ fn query(from: u64) -> Query {
 
 pub async fn serve(streams: Arc<Streams>, request: ReadRequest) -> Option<ReadResponse> {
     let page = TABLE
-        .of(&streams, &request.account)
+        .table(&streams, &request.account)
         .read_local(&query(request.first_sequence))
         .await
         .ok()?;
     Some(ReadResponse {
         rows: page.messages.into_iter().map(|row| row.payload).collect(),
         next_sequence: page.next,
-        has_more: page.is_cut,
+        has_more: page.has_more,
     })
 }
 
@@ -181,7 +181,7 @@ impl Store {
         let mut has_more = stream.is_some();
         while has_more {
             let page = TABLE
-                .of(&streams, &self.account)
+                .table(&streams, &self.account)
                 .read(&query(state.last_seq + 1))
                 .await?;
             for row in page.messages {
@@ -191,7 +191,7 @@ impl Store {
             if page.next > state.last_seq + 1 {
                 Arc::make_mut(state).last_seq = page.next - 1;
             }
-            has_more = page.is_cut;
+            has_more = page.has_more;
         }
         self.state.store(Arc::clone(state));
         Ok(())
@@ -202,7 +202,7 @@ impl Store {
         self: &Arc<Self>,
         plan: impl Fn(&State) -> Plan<T> + Send + Sync + 'static,
     ) -> Result<T, Error> {
-        let (plan, mut turn) = (Arc::new(plan), None);
+        let (plan, mut writer_guard) = (Arc::new(plan), None);
         let attempts = async move {
             loop {
                 let state = self.current().await?;
@@ -211,8 +211,8 @@ impl Store {
                 if rows.is_empty() {
                     return Ok(result);
                 }
-                if turn.is_none() {
-                    turn = Some(self.writer.lock().await);
+                if writer_guard.is_none() {
+                    writer_guard = Some(self.writer.lock().await);
                 }
                 // Commit in a separate task, so that a client disconnect cannot leave this node's state behind its own write.
                 match tokio::spawn(Arc::clone(self).commit(state, rows))
@@ -237,9 +237,10 @@ impl Store {
     async fn commit(self: Arc<Self>, state: Arc<State>, rows: Vec<Row>) -> Result<bool, Error> {
         let streams = self.streams()?;
         if state.last_seq == 0 {
-            let level = streams.level_5().await?;
-            level.ok_or_else(|| {
-                Code::NotPermitted.because("The schema registry requires format 5: upgrade all nodes first")
+            let format = streams.require_format_5().await?;
+            format.ok_or_else(|| {
+                Code::NotPermitted
+                    .with_message("The schema registry requires format 5: upgrade all nodes first")
             })?;
         }
         let config = StreamConfig {
@@ -248,7 +249,10 @@ impl Store {
             metadata: [(CAPTURES_KEY.into(), "nothing".into())].into(),
             ..StreamConfig::default()
         };
-        let (stream, mut last_seq) = (streams.provide(&self.account, &config).await?, state.last_seq);
+        let (stream, mut last_seq) = (
+            streams.get_or_create(&self.account, &config).await?,
+            state.last_seq,
+        );
         if state.stream != Some(stream.id()) || self.state.load().last_seq != last_seq {
             return Ok(false);
         }

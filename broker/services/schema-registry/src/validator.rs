@@ -21,13 +21,13 @@ pub enum Strategy {
 
 /// The subjects that the keys or the values of a topic may use.
 #[derive(Clone, Debug)]
-pub enum Expectation {
+pub enum ExpectedSubject {
     Subject(String),
     /// A prefix, followed by the record's name.
     RecordAfter(String),
 }
 
-impl Expectation {
+impl ExpectedSubject {
     /// `part` is `key` or `value`.
     pub fn new(strategy: Strategy, topic: &str, part: &str) -> Self {
         match strategy {
@@ -45,16 +45,14 @@ pub struct Validator(pub(crate) Arc<Store>);
 impl Validator {
     /// Whether `id` is registered under an expected subject. Never blocks. A `false` is final only after
     /// [`catch_up`](Self::catch_up).
-    pub fn accepts(&self, expectation: &Expectation, id: SchemaId) -> bool {
+    pub fn accepts(&self, expected: &ExpectedSubject, id: SchemaId) -> bool {
         let state = self.0.state.load();
-        state
-            .schema("", id)
-            .is_some_and(|(id, stored)| match expectation {
-                Expectation::Subject(name) => state.subject(name).live().rev().any(|entry| entry.id == id),
-                Expectation::RecordAfter(prefix) => state.uses(id, stored).any(|(name, entry)| {
-                    !entry.deleted && entry.record_at == Some(prefix.len() as u16) && name.starts_with(prefix)
-                }),
-            })
+        state.schema("", id).is_some_and(|(id, stored)| match expected {
+            ExpectedSubject::Subject(name) => state.subject(name).live().rev().any(|entry| entry.id == id),
+            ExpectedSubject::RecordAfter(prefix) => state.uses(id, stored).any(|(name, entry)| {
+                !entry.deleted && entry.record_at == Some(prefix.len() as u16) && name.starts_with(prefix)
+            }),
+        })
     }
 
     /// Refreshes the state if it is more than about a second old, so that deletions are noticed. Usually needs no round trip.

@@ -99,15 +99,15 @@ impl View {
 
     /// Finds a version with this schema. For an unqualified subject or a GUID, the other contexts are searched too.
     pub fn find(&self, id: SchemaId, subject: &str) -> Result<Version, Error> {
-        let is_open =
+        let searches_all_contexts =
             split_context(subject).0.is_empty() && (!subject.is_empty() || matches!(id, SchemaId::Guid(_)));
         let subject = canonical_name(subject)?;
-        let mut contexts = self.state.contexts.keys().filter(|_| is_open);
+        let mut contexts = self.state.contexts.keys().filter(|_| searches_all_contexts);
         let named = contexts.find_map(|context| self.find_in_context(id, &format!("{context}{subject}")));
         named.or_else(|| self.uses(id, subject).next()).ok_or_else(|| {
             match self.state.schema(split_context(subject).0, id) {
                 Some((id, stored)) if !stored.subjects.is_empty() => {
-                    Code::Forbidden.because(format!("Not permitted to read schema {id}"))
+                    Code::Forbidden.with_message(format!("Not permitted to read schema {id}"))
                 }
                 _ => Error::no_schema(),
             }
@@ -168,7 +168,7 @@ impl View {
         match &self.state.subject(subject).config {
             _ if inherits || subject.is_empty() => Ok(self.state.config(subject)),
             own if *own != Config::default() => Ok(own.clone()),
-            _ => Err(Code::NoSubjectConfig.because(format!(
+            _ => Err(Code::NoSubjectConfig.with_message(format!(
                 "Subject '{subject}' does not have subject-level compatibility configured"
             ))),
         }
@@ -179,7 +179,7 @@ impl View {
         if inherits || subject.is_empty() || self.state.subject(subject).mode.is_some() {
             return Ok(self.state.mode(subject));
         }
-        Err(Code::NoSubjectMode.because(format!(
+        Err(Code::NoSubjectMode.with_message(format!(
             "Subject '{subject}' does not have subject-level mode configured"
         )))
     }

@@ -9,15 +9,15 @@ use mainstem_streams::{CAPTURES_KEY, Error, StreamRef};
 use tokio::time::{Instant, timeout};
 use wire_kafka::ErrorCode;
 
+use crate::commands::{ConfigChange, PartitionCommand};
 use crate::error::{Refused, refused};
-use crate::orders::{Change, Order};
 use crate::routes::rules;
 use crate::scope::Scope;
 use crate::settings;
 use crate::topic::{self, MARK_KEY, MAX_PARTITIONS, PARTITIONS_KEY, Topic};
 
 /// Partitions created or deleted concurrently.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT_PARTITIONS: usize = 64;
 const MAX_REPLICAS: i16 = 5;
 /// How long a lookup waits for missing partitions, and for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ pub enum Operation {
 }
 
 /// A partition's stream, and the incarnation marker of the topic that it belongs to.
-type Marked = (StreamRef, Option<String>);
+type MarkedStream = (StreamRef, Option<String>);
 
 impl Scope<'_> {
     /// Permission to publish to a topic includes creating it.
@@ -83,10 +83,10 @@ impl Scope<'_> {
         authorize(self.may_see(&topic))?;
         // After a failure or a timeout, the client sees a partition without a leader and retries.
         if topic.is_own() && self.may_create(name) {
-            let _ = timeout(LEADER_TIMEOUT, self.complete(&topic)).await;
+            let _ = timeout(LEADER_TIMEOUT, self.finish_creation(&topic)).await;
         }
         if let Some(stream) = self.stream(&topic, 0) {
-            let _ = timeout(LEADER_TIMEOUT, self.store.streams.place_when_led(&stream)).await;
+            let _ = timeout(LEADER_TIMEOUT, self.store.streams.await_leader_location(&stream)).await;
         }
         Ok(topic)
     }
@@ -104,7 +104,7 @@ impl Scope<'_> {
             Ok(topic) => {
                 // A client that retries an interrupted creation treats this error as success, so finish the creation first.
                 if rules::is_routed(&topic.config) && !validate_only {
-                    self.complete(&topic).await?;
+                    self.finish_creation(&topic).await?;
                     self.enforce(&topic, &topic.config).await;
                 }
                 return Err((ErrorCode::TOPIC_ALREADY_EXISTS, "topic already exists".into()));
@@ -113,9 +113,9 @@ impl Scope<'_> {
             Err(refused) => return Err(refused),
         }
         let planned = self.plan(spec)?;
-        let mut change = Change {
+        let mut change = ConfigChange {
             settings: spec.settings.clone(),
-            ..Change::default()
+            ..ConfigChange::default()
         };
         let (partitions, mut config) = (
             planned.partitions,
@@ -124,17 +124,17 @@ impl Scope<'_> {
         if validate_only {
             // The default falls back to one replica.
             let num_replicas = spec.replicas.map_or(1, |_| config.num_replicas);
-            let least = StreamConfig {
+            let minimal = StreamConfig {
                 num_replicas,
                 ..config.clone()
             };
             streams
-                .check_streams(self.account(), least, None, partitions)
+                .check_streams(self.account(), minimal, None, partitions)
                 .await
                 .map_err(refused)?;
             return Ok((partitions, config));
         }
-        if streams.level_5().await.map_err(refused)?.is_some() {
+        if streams.require_format_5().await.map_err(refused)?.is_some() {
             config.metadata.insert(SOFT_LIMIT_KEY.into(), "true".into());
         }
         if partitions > 1 && config.metadata.contains_key(rules::FROM) {
@@ -149,7 +149,7 @@ impl Scope<'_> {
         };
         created.map_err(refused)?;
         let topic = self.look_up(spec.name).await?;
-        if let Err(refused) = self.complete(&topic).await {
+        if let Err(refused) = self.finish_creation(&topic).await {
             self.roll_back(&topic, 0, refused.0).await;
             return Err(refused);
         }
@@ -165,9 +165,9 @@ impl Scope<'_> {
         replace: bool,
         validate_only: bool,
     ) -> Result<(), Refused> {
-        let topic = self.administered(name, Operation::Update).await?;
-        let mut change = Change {
-            is_whole: replace,
+        let topic = self.look_up_for_admin(name, Operation::Update).await?;
+        let mut change = ConfigChange {
+            replaces_all: replace,
             settings,
             partitions: 0,
         };
@@ -186,13 +186,13 @@ impl Scope<'_> {
             return Ok(());
         }
         if rules::is_routed(&config) || topic.config.metadata.contains_key(rules::INCOMPLETE) {
-            self.complete(&topic).await?;
+            self.finish_creation(&topic).await?;
         }
-        let order = Order::Change(change);
+        let command = PartitionCommand::ConfigChange(change);
         // Clients see the settings of partition 0, so update it last.
         for partition in (0..topic.partitions).rev() {
             if let Some(stream) = self.stream(&topic, partition) {
-                order.give(self.store, &stream, topic.mark()).await?;
+                command.send(self.store, &stream, topic.mark()).await?;
             }
         }
         self.enforce(&topic, &config).await;
@@ -201,15 +201,15 @@ impl Scope<'_> {
 
     /// Raises the partition count. The new partitions exist before the count includes them.
     pub async fn grow_topic(&self, name: &str, count: i32, validate_only: bool) -> Result<(), Refused> {
-        let topic = self.administered(name, Operation::Update).await?;
+        let topic = self.look_up_for_admin(name, Operation::Update).await?;
         if !topic.is_own() {
-            let why = "cannot add partitions: the topic is a stream that was not created through Kafka";
-            return Err((ErrorCode::INVALID_PARTITIONS, why.into()));
+            let reason = "cannot add partitions: the topic is a stream that was not created through Kafka";
+            return Err((ErrorCode::INVALID_PARTITIONS, reason.into()));
         }
         let partitions = check_count(count)?;
-        let change = Change {
+        let change = ConfigChange {
             partitions,
-            ..Change::default()
+            ..ConfigChange::default()
         };
         change.apply(&topic.config)?;
         self.check_quota(name, topic.partitions..partitions)?;
@@ -236,8 +236,8 @@ impl Scope<'_> {
             }
             return Err(refused);
         }
-        Order::Change(change)
-            .give(self.store, &first, topic.mark())
+        PartitionCommand::ConfigChange(change)
+            .send(self.store, &first, topic.mark())
             .await?;
         self.enforce(&topic, &topic.config).await;
         self.store.streams.refresh().await.map_err(refused)
@@ -245,9 +245,9 @@ impl Scope<'_> {
 
     /// Deletes a topic, or the partitions that an interrupted deletion left.
     pub async fn delete_topic(&self, name: &str) -> Result<(), Refused> {
-        match self.administered(name, Operation::Delete).await {
+        match self.look_up_for_admin(name, Operation::Delete).await {
             Ok(_) | Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {
-                self.delete_streams(&self.existing(name, 0)).await
+                self.delete_streams(&self.existing_partitions(name, 0)).await
             }
             Err(refused) => Err(refused),
         }
@@ -261,7 +261,7 @@ impl Scope<'_> {
         {
             self.store
                 .streams
-                .enforce(topic::first_of(&before.id), Instant::now())
+                .enforce(topic::first_stream_id(&before.id), Instant::now())
                 .await;
         }
     }
@@ -282,7 +282,7 @@ impl Scope<'_> {
         self.topic(name).ok_or_else(|| refused(Error::StreamNotFound))
     }
 
-    async fn administered(&self, name: &str, operation: Operation) -> Result<Topic, Refused> {
+    async fn look_up_for_admin(&self, name: &str, operation: Operation) -> Result<Topic, Refused> {
         check_name(name)?;
         authorize(self.may_administer(operation, &topic::stream_of(name, 0)))?;
         self.look_up(name).await
@@ -296,13 +296,13 @@ impl Scope<'_> {
         )?;
         let streams = &self.store.streams;
         let num_replicas = match spec.replicas {
-            None => streams.usual_replicas(),
+            None => streams.default_replicas(),
             // Two replicas survive a failure in Kafka, but a majority of two does not.
             Some(2) if streams.node_ids().len() > 2 => 3,
             Some(count @ 1..=MAX_REPLICAS) => count.into(),
             Some(_) => {
-                let why = format!("replication factor must be between 1 and {MAX_REPLICAS}");
-                return Err((ErrorCode::INVALID_REPLICATION_FACTOR, why));
+                let reason = format!("replication factor must be between 1 and {MAX_REPLICAS}");
+                return Err((ErrorCode::INVALID_REPLICATION_FACTOR, reason));
             }
         };
         let metadata = [
@@ -346,18 +346,18 @@ impl Scope<'_> {
     }
 
     /// Finishes the creation of a topic, which may have been interrupted.
-    async fn complete(&self, topic: &Topic) -> Result<(), Refused> {
+    async fn finish_creation(&self, topic: &Topic) -> Result<(), Refused> {
         self.create_partitions(topic, 1..topic.partitions).await?;
         if topic.config.metadata.contains_key(rules::INCOMPLETE) {
             let first = self
                 .stream(topic, 0)
                 .ok_or_else(|| refused(Error::StreamNotFound))?;
-            let change = Change {
+            let change = ConfigChange {
                 settings: vec![(rules::INCOMPLETE.into(), None)],
-                ..Change::default()
+                ..ConfigChange::default()
             };
-            Order::Change(change)
-                .give(self.store, &first, topic.mark())
+            PartitionCommand::ConfigChange(change)
+                .send(self.store, &first, topic.mark())
                 .await?;
         }
         Ok(())
@@ -368,10 +368,11 @@ impl Scope<'_> {
         let missing: Vec<u32> = partitions
             .filter(|partition| self.stream(topic, *partition).is_none())
             .collect();
-        for some in missing.chunks(AT_ONCE) {
+        for chunk in missing.chunks(MAX_CONCURRENT_PARTITIONS) {
             // Let all run to completion, so that a rollback finds them.
             let created = join_all(
-                some.iter()
+                chunk
+                    .iter()
                     .map(|partition| self.create_partition(topic, *partition)),
             )
             .await;
@@ -388,27 +389,31 @@ impl Scope<'_> {
         config.metadata.remove(rules::INCOMPLETE);
         match streams.create_stream(account, config.clone(), false).await {
             Err(Error::StreamNameInUse) => {}
-            made => return made.map(drop).map_err(refused),
+            created => return created.map(drop).map_err(refused),
         }
-        let there = streams.look_up(account, &config.name).await.map_err(refused)?;
-        let of_there = streams.config(account, &config.name);
-        match of_there.as_deref().and_then(topic::mark) {
+        let existing = streams.look_up(account, &config.name).await.map_err(refused)?;
+        let existing_config = streams.config(account, &config.name);
+        match existing_config.as_deref().and_then(topic::mark) {
             // A concurrent request has created the same partition.
             mark if mark == topic.mark() => return Ok(()),
             // The stream is left over from a deleted topic of the same name.
-            Some(mark) => Order::Delete.give(self.store, &there, Some(mark)).await?,
+            Some(mark) => {
+                PartitionCommand::Delete
+                    .send(self.store, &existing, Some(mark))
+                    .await?
+            }
             None => {
-                let why = format!("stream {} already exists and is not a partition", config.name);
-                return Err((ErrorCode::TOPIC_ALREADY_EXISTS, why));
+                let reason = format!("stream {} already exists and is not a partition", config.name);
+                return Err((ErrorCode::TOPIC_ALREADY_EXISTS, reason));
             }
         }
-        let made = streams.create_stream(account, config, false).await;
-        made.map(drop).map_err(refused)
+        let created = streams.create_stream(account, config, false).await;
+        created.map(drop).map_err(refused)
     }
 
     /// Deletes the partitions from `first` on after a rejection. After an unknown outcome they stay, and a retry or lookup adds the rest.
     async fn roll_back(&self, topic: &Topic, first: u32, error: ErrorCode) {
-        let mut created = self.existing(&topic.name, first);
+        let mut created = self.existing_partitions(&topic.name, first);
         created.retain(|(_, mark)| mark.as_deref() == topic.mark());
         let is_rejected = !matches!(
             error,
@@ -428,12 +433,13 @@ impl Scope<'_> {
     }
 
     /// The partitions from `first` on, in order, including any beyond the topic's count or left by an earlier topic of this name.
-    fn existing(&self, name: &str, first: u32) -> Vec<Marked> {
+    fn existing_partitions(&self, name: &str, first: u32) -> Vec<MarkedStream> {
         let (streams, account, prefix) = (&self.store.streams, self.account(), topic::stream_of(name, 0));
         let marked = |stream: &str| {
-            let (of, partition) = topic::partition_of(stream)?;
+            let (topic_name, partition) = topic::partition_of(stream)?;
             let mark = topic::mark(&*streams.config(account, stream)?).map(str::to_owned);
-            let is_wanted = of == name && partition >= first as i32 && (mark.is_some() || stream == prefix);
+            let is_wanted =
+                topic_name == name && partition >= first as i32 && (mark.is_some() || stream == prefix);
             is_wanted.then_some((partition, (streams.find(account, stream).ok()?, mark)))
         };
         let all = streams.stream_names(account, None, 0, usize::MAX).items;
@@ -446,16 +452,16 @@ impl Scope<'_> {
         found.into_iter().map(|(_, marked)| marked).collect()
     }
 
-    async fn delete_streams(&self, streams: &[Marked]) -> Result<(), Refused> {
+    async fn delete_streams(&self, streams: &[MarkedStream]) -> Result<(), Refused> {
         // Once partition 0 is gone, clients no longer reach the others.
         let (first, others) = streams
             .split_at_checked(1)
             .ok_or_else(|| refused(Error::StreamNotFound))?;
-        for some in std::iter::once(first).chain(others.chunks(AT_ONCE)) {
-            let order = Order::Delete;
-            let deletions: Vec<_> = some
+        for chunk in std::iter::once(first).chain(others.chunks(MAX_CONCURRENT_PARTITIONS)) {
+            let command = PartitionCommand::Delete;
+            let deletions: Vec<_> = chunk
                 .iter()
-                .map(|(stream, mark)| order.give(self.store, stream, mark.as_deref()))
+                .map(|(stream, mark)| command.send(self.store, stream, mark.as_deref()))
                 .collect();
             for deleted in join_all(deletions).await {
                 if !matches!(deleted, Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _))) {
@@ -475,10 +481,10 @@ fn authorize(is_allowed: bool) -> Result<(), Refused> {
 }
 
 fn check_name(name: &str) -> Result<(), Refused> {
-    let why = "topic names may contain only ASCII letters, digits, '.', '_' and '-'";
+    let reason = "topic names may contain only ASCII letters, digits, '.', '_' and '-'";
     topic::is_valid(name)
         .then_some(())
-        .ok_or_else(|| (ErrorCode::INVALID_TOPIC_EXCEPTION, why.into()))
+        .ok_or_else(|| (ErrorCode::INVALID_TOPIC_EXCEPTION, reason.into()))
 }
 
 fn check_count(count: i32) -> Result<u32, Refused> {

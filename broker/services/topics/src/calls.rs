@@ -5,18 +5,18 @@ use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::Service;
 use wire_kafka::ErrorCode;
 
+use crate::commands::PartitionCommand;
 use crate::error::Refused;
-use crate::orders::Order;
 use crate::service::Topics;
 use crate::transactions::requests::Enlistment;
 
-const MARK: u8 = Service::Kafka as u8;
+const SERVICE_TAG: u8 = Service::Kafka as u8;
 const VERSION: u8 = 1;
 
 /// Requests the node's advertised listeners.
 const ADDRESS: u8 = 0;
 /// Runs a command on a stream that the node leads.
-const ORDER: u8 = 1;
+const COMMAND: u8 = 1;
 /// Adds partitions to a transaction that the node coordinates.
 const ENLISTMENT: u8 = 2;
 
@@ -43,8 +43,8 @@ impl Advertised {
     }
 
     /// Decodes the response to [`address_request`].
-    pub fn decode(answer: &[u8]) -> Self {
-        let mut reader = Reader::new(answer);
+    pub fn decode(response: &[u8]) -> Self {
+        let mut reader = Reader::new(response);
         let listeners = std::array::from_fn(|_| {
             let host = text(&mut reader).ok()?;
             let port = u16::try_from(reader.varint().ok()?).ok()?;
@@ -55,70 +55,83 @@ impl Advertised {
     }
 }
 
-pub fn address() -> Bytes {
-    Bytes::from_static(&[MARK, VERSION, ADDRESS])
+pub fn address_request() -> Bytes {
+    Bytes::from_static(&[SERVICE_TAG, VERSION, ADDRESS])
 }
 
-pub(crate) fn order(account: &str, stream: &str, mark: Option<&str>, order: &Order) -> Bytes {
-    let mut out = vec![MARK, VERSION, ORDER];
+pub(crate) fn command_request(
+    account: &str,
+    stream: &str,
+    mark: Option<&str>,
+    command: &PartitionCommand,
+) -> Bytes {
+    let mut out = vec![SERVICE_TAG, VERSION, COMMAND];
     for text in [account, stream, mark.unwrap_or_default()] {
         out.put_bytes(text.as_bytes());
     }
-    order.encode(&mut out);
+    command.encode(&mut out);
     out.into()
 }
 
-pub(crate) fn enlistment(enlistment: &Enlistment) -> Bytes {
-    let mut out = vec![MARK, VERSION, ENLISTMENT];
+pub(crate) fn enlistment_request(enlistment: &Enlistment) -> Bytes {
+    let mut out = vec![SERVICE_TAG, VERSION, ENLISTMENT];
     enlistment.encode(&mut out);
     out.into()
 }
 
 /// Handles a request from another node. `None` means that it had no effect here.
-pub async fn answer(store: Option<&Topics>, own: &Advertised, question: &[u8]) -> Option<Bytes> {
-    let mut reader = Reader::new(question);
-    let (MARK, VERSION) = (reader.u8().ok()?, reader.u8().ok()?) else {
+pub async fn handle_peer_request(
+    store: Option<&Topics>,
+    advertised: &Advertised,
+    request: &[u8],
+) -> Option<Bytes> {
+    let mut reader = Reader::new(request);
+    let (SERVICE_TAG, VERSION) = (reader.u8().ok()?, reader.u8().ok()?) else {
         tracing::warn!("cannot decode a request from another node");
         return None;
     };
     match reader.u8().ok()? {
-        ADDRESS => own.listeners.iter().any(Option::is_some).then(|| own.encode()),
-        ORDER => {
+        ADDRESS => advertised
+            .listeners
+            .iter()
+            .any(Option::is_some)
+            .then(|| advertised.encode()),
+        COMMAND => {
             let mut next = || text(&mut reader).ok();
             let (account, stream, mark) = (next()?, next()?, next()?);
-            let order = Order::decode(&mut reader).ok()?;
+            let command = PartitionCommand::decode(&mut reader).ok()?;
 
             let mark = Some(&*mark).filter(|mark| !mark.is_empty());
-            let done = order.carry_out(store?, (&account, &stream), mark).await;
-            outcome(done)
+            let result = command.execute(store?, (&account, &stream), mark).await;
+            encode_outcome(result)
         }
         ENLISTMENT => {
-            let done = Enlistment::decode(&mut reader).ok()?.carry_out(store?).await;
-            outcome(done.map_err(|error| (error, String::new())))
+            let result = Enlistment::decode(&mut reader).ok()?.execute(store?).await;
+            encode_outcome(result.map_err(|error| (error, String::new())))
         }
         _ => None,
     }
 }
 
 /// Encodes a command's result. Returns `None` if another node leads the stream.
-fn outcome(done: Result<(), Refused>) -> Option<Bytes> {
-    let (code, why) = match done {
+fn encode_outcome(result: Result<(), Refused>) -> Option<Bytes> {
+    let (code, reason) = match result {
         Err((ErrorCode::NOT_LEADER_OR_FOLLOWER, _)) => return None,
-        done => done.err().unwrap_or_default(),
+        result => result.err().unwrap_or_default(),
     };
     let mut out = Vec::new();
     out.put_signed(code.0.into());
-    out.put_bytes(why.as_bytes());
+    out.put_bytes(reason.as_bytes());
     Some(out.into())
 }
 
 /// Decodes a command's result.
-pub(crate) fn read_outcome(answer: &[u8]) -> Result<(), Refused> {
-    let mut reader = Reader::new(answer);
+pub(crate) fn decode_outcome(response: &[u8]) -> Result<(), Refused> {
+    let mut reader = Reader::new(response);
     let read = |reader: &mut Reader<'_>| Ok::<_, Truncated>((reader.signed()?, text(reader)?));
     match read(&mut reader) {
         Ok((0, _)) => Ok(()),
-        Ok((code, why)) => Err((ErrorCode(code as i16), why)),
+        Ok((code, reason)) => Err((ErrorCode(code as i16), reason)),
         Err(Truncated) => Err((ErrorCode::UNKNOWN_SERVER_ERROR, String::new())),
     }
 }

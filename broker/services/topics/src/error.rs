@@ -8,10 +8,10 @@ use wire_kafka::ErrorCode;
 pub type Refused = (ErrorCode, String);
 
 /// Describes a refusal for clients that do not know Kafka's error codes.
-pub fn describe((code, why): Refused) -> String {
+pub fn describe((code, reason): Refused) -> String {
     match code {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => "topic or partition not found".into(),
-        _ if !why.is_empty() => why,
+        _ if !reason.is_empty() => reason,
         ErrorCode::TOPIC_AUTHORIZATION_FAILED => "permission denied".into(),
         ErrorCode::LEADER_NOT_AVAILABLE | ErrorCode::NOT_LEADER_OR_FOLLOWER => {
             "the partition has no leader".into()
@@ -57,7 +57,7 @@ pub(crate) fn code(error: &Error) -> ErrorCode {
 }
 
 /// Like [`code`], for requests to a group or transaction coordinator.
-pub(crate) fn of_coordinator(error: &Error) -> ErrorCode {
+pub(crate) fn coordinator_code(error: &Error) -> ErrorCode {
     match error {
         // A sequence conflict means that another node has written as the coordinator.
         Error::WrongLastSequence { .. } | Error::NotAvailable | Error::StreamNotFound | Error::Moving => {

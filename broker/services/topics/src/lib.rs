@@ -9,9 +9,9 @@
 
 mod admin;
 pub mod calls;
+mod commands;
 pub mod error;
 pub mod groups;
-mod orders;
 pub mod records;
 pub mod routes;
 mod schemas;

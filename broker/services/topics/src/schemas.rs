@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use foldhash::HashMap;
 use futures_util::future::BoxFuture;
-use mainstem_routing::{Router, Routes, Source};
-use mainstem_schema_registry::{Expectation, Follower, SchemaId, Validator};
+use mainstem_routing::{RouteSource, Router, Routes};
+use mainstem_schema_registry::{ExpectedSubject, Follower, SchemaId, Validator};
 use mainstem_streams::Error;
 use tokio::runtime::Handle;
-use wire_kafka::{ErrorCode, Seen};
+use wire_kafka::{ErrorCode, NextRecord};
 
-use crate::records::{MAX_BLAMED, Refusal, decode};
+use crate::records::{MAX_RECORD_ERRORS, Refusal, decode};
 use crate::scope::Scope;
 use crate::settings;
 use crate::topic::Topic;
@@ -24,7 +24,7 @@ const ID_HEADERS: [&[u8]; 2] = [b"__key_schema_id", b"__value_schema_id"];
 
 /// The expected schemas of the key and of the value.
 #[derive(Clone)]
-struct Rules([Option<Expectation>; 2]);
+struct Rules([Option<ExpectedSubject>; 2]);
 
 /// The schema IDs of a key and a value. The outer `None` means null or not validated; the inner one, no valid ID.
 type Ids = [Option<Option<SchemaId>>; 2];
@@ -33,7 +33,7 @@ impl Rules {
     fn of(topic: &Topic) -> Option<Self> {
         let [key, value] = settings::schema_strategies(&topic.config)?;
         Some(Self([(key, "key"), (value, "value")].map(|(strategy, part)| {
-            Some(Expectation::new(strategy?, &topic.name, part))
+            Some(ExpectedSubject::new(strategy?, &topic.name, part))
         })))
     }
 
@@ -76,13 +76,13 @@ pub(crate) async fn check_batch(scope: &Scope<'_>, topic: &Topic, batch: &[u8]) 
         let mut by_ids: HashMap<Ids, Vec<i32>> = HashMap::default();
         decode::read(data, limit, &mut |number, seen| {
             let ids = match seen {
-                Seen::Record(record) => {
+                NextRecord::Record(record) => {
                     let headers = record
                         .headers()
                         .map(|header| (header.name, header.value.unwrap_or_default()));
                     reading.ids([record.key, record.value], headers)
                 }
-                Seen::TooLarge => [Some(None); 2],
+                NextRecord::TooLarge => [Some(None); 2],
             };
             by_ids.entry(ids).or_default().push(number as i32);
             ControlFlow::Continue(())
@@ -105,7 +105,7 @@ pub(crate) async fn check_batch(scope: &Scope<'_>, topic: &Topic, batch: &[u8]) 
     }
     let mut records: Vec<_> = invalid.into_values().flatten().collect();
     records.sort_unstable();
-    records.truncate(MAX_BLAMED);
+    records.truncate(MAX_RECORD_ERRORS);
     Err(Refusal {
         records,
         ..Refusal::new(ErrorCode::INVALID_RECORD, Error::SchemaViolation.to_string())
@@ -172,7 +172,7 @@ impl CaptureCheck {
 /// Puts the registry under the routing table's lease while the account has a [`CaptureCheck`].
 pub(crate) struct SchemaSource(pub(crate) Validator);
 
-impl Source for SchemaSource {
+impl RouteSource for SchemaSource {
     fn is_loaded(&self) -> bool {
         !self.0.is_followed() || self.0.is_loaded()
     }

@@ -1,7 +1,7 @@
 //! Topic lookup and authorization for one principal.
 
 use mainstem_core::auth::Principal;
-use mainstem_streams::{Ends, Place, StreamRef};
+use mainstem_streams::{LeaderLocation, StreamBounds, StreamRef};
 use wire_kafka::ErrorCode;
 
 use crate::error::code;
@@ -18,7 +18,7 @@ pub struct Scope<'a> {
 }
 
 /// A permission check on a topic.
-type May = fn(&Topic, &Principal) -> bool;
+type PermissionCheck = fn(&Topic, &Principal) -> bool;
 
 impl Scope<'_> {
     pub fn principal(&self) -> &Principal {
@@ -44,7 +44,7 @@ impl Scope<'_> {
 
     /// Looks up a topic by ID, if the client may see it.
     pub fn topic_by_id(&self, id: &TopicId) -> Option<Topic> {
-        let stream = self.store.streams.by_id(topic::first_of(id))?;
+        let stream = self.store.streams.by_id(topic::first_stream_id(id))?;
         self.topic(&topic::topic_of(stream.name())?)
             .filter(|topic| topic.id == *id && self.may_see(topic))
     }
@@ -62,8 +62,8 @@ impl Scope<'_> {
         found.filter(|topic| self.may_see(topic)).collect()
     }
 
-    pub fn may(&self, topic: &Topic, may: May) -> bool {
-        self.is_enabled && may(topic, self.principal)
+    pub fn may(&self, topic: &Topic, check: PermissionCheck) -> bool {
+        self.is_enabled && check(topic, self.principal)
     }
 
     pub fn may_see(&self, topic: &Topic) -> bool {
@@ -71,9 +71,14 @@ impl Scope<'_> {
     }
 
     /// The stream of a partition, after checking a permission.
-    pub fn partition(&self, topic: Option<&Topic>, partition: i32, may: May) -> Result<StreamRef, ErrorCode> {
+    pub fn partition(
+        &self,
+        topic: Option<&Topic>,
+        partition: i32,
+        check: PermissionCheck,
+    ) -> Result<StreamRef, ErrorCode> {
         let topic = topic.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        if !self.may(topic, may) {
+        if !self.may(topic, check) {
             return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
         }
         let stream = topic.partition(&self.store.streams, self.account(), partition);
@@ -82,12 +87,16 @@ impl Scope<'_> {
 
     /// A partition that the client may read and that this node leads. A follower could be behind what the client has already
     /// seen.
-    pub(crate) fn led(&self, topic: Option<&Topic>, partition: i32) -> Result<(StreamRef, Ends), ErrorCode> {
+    pub(crate) fn led_partition(
+        &self,
+        topic: Option<&Topic>,
+        partition: i32,
+    ) -> Result<(StreamRef, StreamBounds), ErrorCode> {
         let stream = self.partition(topic, partition, Topic::may_read)?;
-        if self.store.streams.place_of(&stream) != Place::Here {
+        if self.store.streams.leader_location(&stream) != LeaderLocation::Local {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        let ends = self.store.streams.ends(stream.account(), stream.name());
+        let ends = self.store.streams.bounds(stream.account(), stream.name());
         Ok((stream, ends.map_err(|error| code(&error))?))
     }
 
@@ -96,14 +105,14 @@ impl Scope<'_> {
         &self,
         topic: Option<&Topic>,
         partition: i32,
-    ) -> Result<(StreamRef, Ends), ErrorCode> {
+    ) -> Result<(StreamRef, StreamBounds), ErrorCode> {
         tokio::task::coop::consume_budget().await;
-        let (stream, _) = self.led(topic, partition)?;
+        let (stream, _) = self.led_partition(topic, partition)?;
         self.store
             .streams
             .catch_up(stream.account(), stream.name())
             .await
             .map_err(|error| code(&error))?;
-        self.led(topic, partition)
+        self.led_partition(topic, partition)
     }
 }

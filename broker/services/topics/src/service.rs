@@ -10,14 +10,14 @@ use mainstem_schema_registry::Registry;
 use mainstem_streams::{Published, Streams};
 use tokio::task::JoinSet;
 
-use crate::orders::Turns;
+use crate::commands::StripedLock;
 use crate::records::{compaction, reader, retention, tickets::Tickets};
 use crate::routes::{TopicRoutes, forwarder, position};
 use crate::scope::Scope;
 use crate::{groups, transactions};
 
-const TRANSACTIONS_EVERY: Duration = Duration::from_secs(1);
-const MAINTENANCE_EVERY: Duration = Duration::from_secs(5);
+const TRANSACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Assumed upper bound on how far another node's clock is ahead.
 const CLOCK_SKEW_MS: i64 = 60_000;
 
@@ -56,8 +56,8 @@ pub struct Counts {
     pub compacted: AtomicU64,
 }
 
-pub fn count(counter: &AtomicU64, more: u64) {
-    counter.fetch_add(more, Ordering::Relaxed);
+pub fn count(counter: &AtomicU64, amount: u64) {
+    counter.fetch_add(amount, Ordering::Relaxed);
 }
 
 /// Folds a 64-bit node ID into a 31-bit Kafka broker ID. A standalone node has no ID yet, and counts as node 1.
@@ -81,7 +81,7 @@ pub struct Topics {
     pub(crate) groups: groups::Coordinator,
     pub(crate) transactions: transactions::Coordinator,
     pub(crate) tickets: Tickets,
-    pub(crate) turns: Turns,
+    pub(crate) config_locks: StripedLock,
     /// Batches stored after this time were validated when they were produced.
     pub(crate) validated_since_ms: OnceLock<i64>,
 }
@@ -102,14 +102,14 @@ impl Topics {
             groups: groups::Coordinator::default(),
             transactions: transactions::Coordinator::default(),
             tickets: Tickets::default(),
-            turns: Turns::default(),
+            config_locks: StripedLock::default(),
             validated_since_ms: OnceLock::new(),
         })
     }
 
     /// Records when this node first validated a produced batch under format 5, from which point all nodes validate.
-    pub(crate) fn note_validation(&self, now_ms: i64) {
-        if self.validated_since_ms.get().is_none() && self.streams.load_level() >= 5 {
+    pub(crate) fn record_validation_start(&self, now_ms: i64) {
+        if self.validated_since_ms.get().is_none() && self.streams.load_format_version() >= 5 {
             let skew_ms = if self.streams.is_clustered() {
                 CLOCK_SKEW_MS
             } else {
@@ -124,17 +124,17 @@ impl Topics {
         let (mut tasks, one, other) = (JoinSet::new(), Arc::clone(self), Arc::clone(self));
         tasks.spawn(async move {
             loop {
-                tokio::time::sleep(TRANSACTIONS_EVERY).await;
-                one.tend_transactions().await;
+                tokio::time::sleep(TRANSACTION_CHECK_INTERVAL).await;
+                one.maintain_transactions().await;
             }
         });
         tasks.spawn(async move {
             let mut jobs: [JoinSet<()>; 3] = Default::default();
             loop {
-                tokio::time::sleep(MAINTENANCE_EVERY).await;
-                start_unless_running(&mut jobs[0], compaction::tend(Arc::clone(&other)));
-                start_unless_running(&mut jobs[1], retention::tend(Arc::clone(&other)));
-                start_unless_running(&mut jobs[2], groups::expiry::tend(Arc::clone(&other)));
+                tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+                start_unless_running(&mut jobs[0], compaction::compact_all(Arc::clone(&other)));
+                start_unless_running(&mut jobs[1], retention::trim_all(Arc::clone(&other)));
+                start_unless_running(&mut jobs[2], groups::expiry::maintain(Arc::clone(&other)));
             }
         });
         self.streams.serve_call(self, position::serve);
@@ -187,7 +187,7 @@ impl Topics {
 
     /// Start times of the open transactions that this node coordinates.
     pub fn open_transactions(&self) -> Vec<i64> {
-        self.transactions.open()
+        self.transactions.open_start_times()
     }
 
     /// As [`Outlet::published`](mainstem_streams::Outlet::published).

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use mainstem_core::address;
-use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{CAPTURES_KEY, StreamRef, Streams};
@@ -30,8 +30,8 @@ pub(crate) const MAX_PARTITIONS: u32 = 10_000;
 
 /// Whether `topic` is a valid topic name.
 pub fn is_valid(topic: &str) -> bool {
-    let is_sign = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-    !matches!(topic, "" | "." | "..") && topic.len() <= MAX_NAME_BYTES && topic.bytes().all(is_sign)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+    !matches!(topic, "" | "." | "..") && topic.len() <= MAX_NAME_BYTES && topic.bytes().all(is_allowed)
 }
 
 /// The stream name of a partition.
@@ -62,7 +62,7 @@ fn id_of(first: StreamId) -> TopicId {
     (u128::from(u64::from_be_bytes(*b"mainstem")) << 64 | u128::from(first.0)).to_be_bytes()
 }
 
-pub(crate) fn first_of(id: &TopicId) -> StreamId {
+pub(crate) fn first_stream_id(id: &TopicId) -> StreamId {
     StreamId(u128::from_be_bytes(*id) as u64)
 }
 
@@ -157,10 +157,10 @@ impl Topic {
         !principal.is_restricted()
             || (subjects
                 .iter()
-                .all(|filter| principal.may_receive_all(filter.as_bytes(), Reach::All))
+                .all(|filter| principal.may_receive_all(filter.as_bytes(), WildcardScope::All))
                 && !rules::patterns(&self.config, FROM)
                     .iter()
-                    .any(|from| principal.denies_any(&from.filter, Reach::Topics))
+                    .any(|from| principal.denies_any(&from.filter, WildcardScope::Topics))
                 && (!has_own_subject || principal.may_receive(&subject_of(&self.name))))
     }
 }

@@ -18,8 +18,8 @@ pub enum StreamKind {
 
 impl StreamKind {
     /// Classifies a stream. `has_topic_key`: its metadata contains [`TOPIC_KEY`].
-    pub fn of(name: &str, has_topic_key: bool) -> Self {
-        Self::of_reserved_name(name).unwrap_or(if has_topic_key {
+    pub fn classify(name: &str, has_topic_key: bool) -> Self {
+        Self::from_reserved_name(name).unwrap_or(if has_topic_key {
             Self::Partition
         } else {
             Self::Plain
@@ -27,7 +27,7 @@ impl StreamKind {
     }
 
     /// Classifies a stream by name. `None` if the name alone does not decide: the stream is plain or a partition.
-    pub fn of_reserved_name(name: &str) -> Option<Self> {
+    pub fn from_reserved_name(name: &str) -> Option<Self> {
         if name.starts_with(QUEUE_PREFIX) {
             return Some(Self::Queue);
         }

@@ -6,8 +6,8 @@
 pub mod command;
 pub mod config;
 pub mod error;
+pub mod format_version;
 pub mod kind;
-pub mod level;
 pub mod matching;
 pub mod timed;
 pub mod types;

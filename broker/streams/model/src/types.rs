@@ -47,12 +47,12 @@ pub struct ClusterInfo {
     /// Time at which this node became the leader, in nanoseconds since the Unix epoch; 0 if it is not the leader.
     pub leader_since_ns: u64,
     /// All members except the leader.
-    pub replicas: Vec<Replica>,
+    pub replicas: Vec<ReplicaInfo>,
 }
 
 /// The status of a follower.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Replica {
+pub struct ReplicaInfo {
     pub node: u64,
     pub name: Box<str>,
     /// The node is unreachable from this one.
@@ -260,7 +260,7 @@ pub struct PullRequest {
     /// The inbox to deliver to.
     pub reply: Bytes,
     /// Identifies the client, in the frontend's own encoding. It is handed back if the consumer does not exist.
-    pub asker: Bytes,
+    pub requester: Bytes,
     /// Used only if deliveries have [owners](crate::OWNED_KEY).
     pub window: Option<Window>,
     pub priority: Option<Box<PullPriority>>,
@@ -294,7 +294,7 @@ pub struct Window {
     pub seen: u64,
     /// Number of messages that the reader accepts after `seen`. 0 withdraws its request, and requeues what was sent to it after
     /// `seen`.
-    pub room: u64,
+    pub credit: u64,
 }
 
 /// The type of an acknowledgement.
@@ -321,7 +321,7 @@ pub enum AckKind {
 
 /// A pull request or acknowledgement from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum ConsumerInput {
     Pull(PullRequest),
     Ack(Ack),
 }
@@ -336,5 +336,5 @@ pub struct Ack {
     /// Subject on which to confirm the acknowledgement once it is committed.
     pub reply: Option<Bytes>,
     /// As [`PullRequest::requester`]; used only with `reply`.
-    pub asker: Bytes,
+    pub requester: Bytes,
 }

@@ -50,15 +50,15 @@ impl AccountUsage {
     }
 
     pub(crate) fn add(&self, storage: Storage, bytes: i64) {
-        self.held(storage).fetch_add(bytes, Ordering::Relaxed);
+        self.used_bytes(storage).fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn bytes(&self, storage: Storage) -> u64 {
-        self.held(storage).load(Ordering::Relaxed).max(0) as u64
+        self.used_bytes(storage).load(Ordering::Relaxed).max(0) as u64
     }
 
     /// Whether storing `extra_bytes` more would exceed the account's limit for this storage type.
-    pub(crate) fn is_over(&self, storage: Storage, more: usize) -> bool {
+    pub(crate) fn would_exceed(&self, storage: Storage, extra_bytes: usize) -> bool {
         let limit = match storage {
             Storage::Memory => &self.max_memory_bytes,
             Storage::File => &self.max_store_bytes,
@@ -66,13 +66,13 @@ impl AccountUsage {
         .load(Ordering::Relaxed);
         limit >= 0
             && self
-                .held(storage)
+                .used_bytes(storage)
                 .load(Ordering::Relaxed)
-                .saturating_add(more as i64)
+                .saturating_add(extra_bytes as i64)
                 > limit
     }
 
-    fn held(&self, storage: Storage) -> &AtomicI64 {
+    fn used_bytes(&self, storage: Storage) -> &AtomicI64 {
         match storage {
             Storage::Memory => &self.memory_bytes,
             Storage::File => &self.store_bytes,

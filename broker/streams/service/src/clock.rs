@@ -17,7 +17,7 @@ pub trait Clock: Send + Sync + 'static {
     fn sleep_until(&self, steady_ns: u64) -> Sleep;
     /// Like [`sleep_until`](Clock::sleep_until), with microsecond precision. Costs system calls, so use it only for waits below
     /// a millisecond or two.
-    fn moment_until(&self, steady_ns: u64) -> Sleep;
+    fn precise_sleep_until(&self, steady_ns: u64) -> Sleep;
 }
 
 /// The system clock. Needs a tokio runtime with timers and I/O.
@@ -58,12 +58,12 @@ impl Clock for SystemClock {
         Box::pin(tokio::time::sleep_until(at.into()))
     }
 
-    fn moment_until(&self, steady_ns: u64) -> Sleep {
-        let rest_ns = steady_ns.saturating_sub(self.steady_ns());
-        if rest_ns == 0 {
+    fn precise_sleep_until(&self, steady_ns: u64) -> Sleep {
+        let remaining_ns = steady_ns.saturating_sub(self.steady_ns());
+        if remaining_ns == 0 {
             return Box::pin(std::future::ready(()));
         }
-        let alarm = self.alarms.after(Duration::from_nanos(rest_ns));
+        let alarm = self.alarms.after(Duration::from_nanos(remaining_ns));
         alarm.unwrap_or_else(|| self.sleep_until(steady_ns))
     }
 }
@@ -87,7 +87,7 @@ mod alarms {
     use super::Sleep;
 
     /// Maximum idle timers kept for reuse: creating one costs four system calls, arming it only one.
-    const KEPT: usize = 16;
+    const MAX_POOLED_TIMERS: usize = 16;
 
     type Timer = AsyncFd<OwnedFd>;
 
@@ -96,19 +96,19 @@ mod alarms {
 
     impl Alarms {
         /// Returns a future that completes after `delay`, or `None` if no timer can be created or armed.
-        pub fn after(&self, rest: Duration) -> Option<Sleep> {
-            let kept = self.0.lock().pop();
-            let timer = match kept {
+        pub fn after(&self, delay: Duration) -> Option<Sleep> {
+            let pooled = self.0.lock().pop();
+            let timer = match pooled {
                 Some(timer) => timer,
                 None => new()?,
             };
-            set(&timer, rest)?;
-            let set = Set {
+            arm(&timer, delay)?;
+            let armed = ArmedTimer {
                 timer: Some(timer),
-                has_rung: false,
+                has_fired: false,
                 alarms: self.clone(),
             };
-            Some(Box::pin(set.rung()))
+            Some(Box::pin(armed.fired()))
         }
     }
 
@@ -120,16 +120,16 @@ mod alarms {
     }
 
     /// Arms the timer. A zero `delay` disarms it.
-    fn set(timer: &Timer, rest: Duration) -> Option<()> {
-        let never = Timespec {
+    fn arm(timer: &Timer, delay: Duration) -> Option<()> {
+        let no_interval = Timespec {
             tv_sec: 0,
             tv_nsec: 0,
         };
         let once = Itimerspec {
-            it_interval: never,
+            it_interval: no_interval,
             it_value: Timespec {
-                tv_sec: rest.as_secs() as i64,
-                tv_nsec: rest.subsec_nanos().into(),
+                tv_sec: delay.as_secs() as i64,
+                tv_nsec: delay.subsec_nanos().into(),
             },
         };
         timerfd_settime(timer.get_ref(), TimerfdTimerFlags::empty(), &once).ok()?;
@@ -137,14 +137,14 @@ mod alarms {
     }
 
     /// An armed timer, which returns to the pool when dropped.
-    struct Set {
+    struct ArmedTimer {
         timer: Option<Timer>,
-        has_rung: bool,
+        has_fired: bool,
         alarms: Alarms,
     }
 
-    impl Set {
-        async fn rung(mut self) {
+    impl ArmedTimer {
+        async fn fired(mut self) {
             let Some(timer) = &self.timer else { return };
             // An error means that the runtime is shutting down.
             while let Ok(mut ready) = timer.readable().await {
@@ -154,20 +154,20 @@ mod alarms {
                     .is_ok()
                 {
                     ready.clear_ready();
-                    self.has_rung = true;
+                    self.has_fired = true;
                     return;
                 }
             }
         }
     }
 
-    impl Drop for Set {
+    impl Drop for ArmedTimer {
         fn drop(&mut self) {
             let Some(timer) = self.timer.take() else { return };
-            let mut kept = self.alarms.0.lock();
-            let is_still = self.has_rung || set(&timer, Duration::ZERO).is_some();
-            if is_still && kept.len() < KEPT {
-                kept.push(timer);
+            let mut pooled = self.alarms.0.lock();
+            let is_disarmed = self.has_fired || arm(&timer, Duration::ZERO).is_some();
+            if is_disarmed && pooled.len() < MAX_POOLED_TIMERS {
+                pooled.push(timer);
             }
         }
     }

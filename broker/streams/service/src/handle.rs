@@ -9,11 +9,11 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use crate::account::AccountUsage;
 use crate::command::{ConsumerId, Storable, StreamId};
 use crate::config::{Discard, Storage, StreamConfig, SubjectTransform};
-use crate::engine::Desk;
-use crate::entrance::{Entrance, Gate};
+use crate::delivery::EngineInbox;
 use crate::error::Error;
-use crate::meta::Placed;
-use crate::proposer::Door;
+use crate::ingress::{RedirectLock, StreamIngress};
+use crate::meta::StreamRecord;
+use crate::proposer::ProposalQueue;
 
 /// Handle to a stream. Cheap to clone. It can outlive the stream, in which case publishes are refused.
 #[derive(Clone)]
@@ -23,7 +23,7 @@ struct Handle {
     account: Arc<str>,
     name: Arc<str>,
     id: StreamId,
-    seat: ArcSwap<Seat>,
+    location: ArcSwap<StreamLocation>,
     /// Copy of `location.group`, which is read for every message.
     group: AtomicU32,
     /// Whether the stream is moving to another group.
@@ -48,35 +48,35 @@ struct Handle {
     consumer_ids: AtomicU64,
     usage: Arc<AccountUsage>,
     /// Usage of the whole node, across all accounts.
-    node: Arc<AccountUsage>,
+    node_usage: Arc<AccountUsage>,
     /// The queue that publishes are submitted to. After a move, it follows `location` only once earlier publishes have been
     /// transferred, which preserves each connection's order.
-    entrance: Entrance,
+    ingress: StreamIngress,
 }
 
 /// The data group that holds a stream, with its proposal queue and engine inbox.
-pub(crate) struct Seat {
+pub(crate) struct StreamLocation {
     pub(crate) group: u32,
-    pub(crate) door: Arc<Door>,
-    pub(crate) desk: Desk,
+    pub(crate) proposals: Arc<ProposalQueue>,
+    pub(crate) inbox: EngineInbox,
 }
 
 impl StreamRef {
     pub(crate) fn new(
-        placed: &Placed,
+        placed: &StreamRecord,
         (account, usage): (Arc<str>, Arc<AccountUsage>),
-        (node, gate): (Arc<AccountUsage>, Arc<Gate>),
-        door: Arc<Door>,
-        desk: Desk,
+        (node, redirect_lock): (Arc<AccountUsage>, Arc<RedirectLock>),
+        proposals: Arc<ProposalQueue>,
+        inbox: EngineInbox,
     ) -> Self {
         let stream = Self(Arc::new(Handle {
             account,
             name: Arc::from(&*placed.config.name),
             id: placed.id,
-            seat: ArcSwap::from_pointee(Seat {
+            location: ArcSwap::from_pointee(StreamLocation {
                 group: placed.group,
-                door: Arc::clone(&door),
-                desk,
+                proposals: Arc::clone(&proposals),
+                inbox,
             }),
             group: AtomicU32::new(placed.group),
             moving: AtomicBool::new(placed.moves.to.is_some()),
@@ -94,8 +94,8 @@ impl StreamRef {
             is_timed: AtomicBool::new(false),
             consumer_ids: AtomicU64::new(0),
             usage,
-            node,
-            entrance: Entrance::new(gate, door),
+            node_usage: node,
+            ingress: StreamIngress::new(redirect_lock, proposals),
         }));
         stream.reconfigure(&placed.config);
         stream
@@ -119,16 +119,16 @@ impl StreamRef {
     }
 
     /// The stream's group, with its proposal queue and engine inbox.
-    pub(crate) fn seat(&self) -> Arc<Seat> {
-        self.0.seat.load_full()
+    pub(crate) fn location(&self) -> Arc<StreamLocation> {
+        self.0.location.load_full()
     }
 
     /// Records that the stream moved to another group. New publishes are redirected once the earlier ones have been transferred.
-    pub(crate) fn move_to(&self, seat: Seat) {
-        let group = seat.group;
-        self.0.seat.store(Arc::new(seat));
+    pub(crate) fn move_to(&self, location: StreamLocation) {
+        let group = location.group;
+        self.0.location.store(Arc::new(location));
         self.0.group.store(group, Ordering::SeqCst);
-        self.entrance().door().leave(self.id());
+        self.ingress().proposals().mark_moved(self.id());
     }
 
     /// Whether this node knows the stream to be moving to another group.
@@ -141,7 +141,7 @@ impl StreamRef {
     }
 
     /// Whether publish acknowledgements are disabled (`no_ack`).
-    pub fn is_silent(&self) -> bool {
+    pub fn is_no_ack(&self) -> bool {
         self.0.no_ack.load(Ordering::Relaxed)
     }
 
@@ -176,7 +176,7 @@ impl StreamRef {
 
     /// Whether the proposal queue is so full that publishers should get backpressure.
     pub fn is_full(&self) -> bool {
-        self.entrance().door().is_full()
+        self.ingress().proposals().is_full()
     }
 
     /// While the transform is suspended, messages keep their subjects. Returns the previous state.
@@ -212,28 +212,28 @@ impl StreamRef {
         message.encode_for(self.id(), out);
     }
 
-    pub(crate) fn entrance(&self) -> &Entrance {
-        &self.0.entrance
+    pub(crate) fn ingress(&self) -> &StreamIngress {
+        &self.0.ingress
     }
 
     /// Calls `publish` with the stream's current proposal queue. `publish` must not block.
-    pub(crate) fn enter<R>(&self, publish: impl FnOnce(&Door) -> R) -> R {
-        self.0.entrance.enter(publish)
+    pub(crate) fn with_proposals<R>(&self, publish: impl FnOnce(&ProposalQueue) -> R) -> R {
+        self.0.ingress.with_proposals(publish)
     }
 
     /// Redirects publishes to the stream's current group, after those that `transfer` moves there. `transfer` must not block.
-    pub(crate) fn follow_seat(&self, hand_over: impl FnOnce(&Door)) {
-        let seat = self.seat();
-        self.0.entrance.change(&seat.door, hand_over);
-        seat.door.refuse_late();
+    pub(crate) fn redirect_publishes(&self, transfer: impl FnOnce(&ProposalQueue)) {
+        let location = self.location();
+        self.0.ingress.redirect(&location.proposals, transfer);
+        location.proposals.refuse_if_ended();
         // The stream moved again meanwhile, and that move may have notified the old queue, so notify the new one.
-        if self.group() != seat.group {
-            seat.door.leave(self.id());
+        if self.group() != location.group {
+            location.proposals.mark_moved(self.id());
         }
     }
 
-    pub(crate) fn desk(&self) -> Desk {
-        self.0.seat.load().desk.clone()
+    pub(crate) fn inbox(&self) -> EngineInbox {
+        self.0.location.load().inbox.clone()
     }
 
     pub(crate) fn allows_direct(&self) -> bool {
@@ -242,16 +242,16 @@ impl StreamRef {
 
     /// Returns the error for storing `extra_bytes` more, if the account is disabled or an account or node limit would be
     /// exceeded.
-    pub(crate) fn is_over(&self, more: usize) -> Option<Error> {
+    pub(crate) fn limit_error(&self, extra_bytes: usize) -> Option<Error> {
         if !self.0.usage.is_enabled() {
             return Some(Error::AccountDisabled);
         }
-        if self.0.usage.is_over(self.0.storage, more) {
+        if self.0.usage.would_exceed(self.0.storage, extra_bytes) {
             return Some(Error::AccountResourcesExceeded);
         }
         self.0
-            .node
-            .is_over(self.0.storage, more)
+            .node_usage
+            .would_exceed(self.0.storage, extra_bytes)
             .then_some(Error::InsufficientResources)
     }
 

@@ -22,7 +22,7 @@ pub struct Options {
     /// Maximum messages per pull request; 0 means unlimited.
     pub max_request_batch: i64,
     /// Interval between passes of the log cleaner.
-    pub clean_every: Duration,
+    pub clean_interval: Duration,
     /// Number of disk reader threads; at least 1.
     pub reader_threads: usize,
     /// Groups that a standalone node spreads new fsynced streams over.
@@ -40,7 +40,7 @@ impl Default for Options {
             max_duplicate_window_ns: 0,
             max_ack_pending: 0,
             max_request_batch: 0,
-            clean_every: Duration::from_secs(2),
+            clean_interval: Duration::from_secs(2),
             reader_threads: 4,
             standalone_groups: 1,
             raft: mainstem_raft::Options::default(),

@@ -13,9 +13,9 @@ pub(crate) struct Queue<T> {
     /// Briefly negative if an item is received before its sender has counted it.
     bytes: AtomicIsize,
     /// Bytes that the receiver has dequeued but still buffers.
-    aside: AtomicUsize,
+    buffered_bytes: AtomicUsize,
     /// Queue length at which the receiver is woken; 0 wakes it for the first item.
-    wanted: AtomicUsize,
+    wake_threshold: AtomicUsize,
     closed: AtomicBool,
     waker: AtomicWaker,
 }
@@ -25,8 +25,8 @@ impl<T> Default for Queue<T> {
         Self {
             items: SegQueue::new(),
             bytes: AtomicIsize::new(0),
-            aside: AtomicUsize::new(0),
-            wanted: AtomicUsize::new(0),
+            buffered_bytes: AtomicUsize::new(0),
+            wake_threshold: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
             waker: AtomicWaker::new(),
         }
@@ -37,27 +37,27 @@ impl<T> Queue<T> {
     /// Enqueues an item. Wakes the receiver if the [wake threshold](Queue::set_wake_threshold) is reached, if there is none and
     /// the queue was empty, or if the queued bytes cross one of `byte_thresholds`. A receiver that leaves items queued must
     /// therefore arrange its own wake-up.
-    pub(crate) fn push(&self, item: T, bytes: usize, steps: &[usize]) {
+    pub(crate) fn push(&self, item: T, bytes: usize, byte_thresholds: &[usize]) {
         self.items.push((item, bytes));
         // Either the receiver's last check, which follows its update of `bytes`, finds the item, or this update finds the queue
         // empty and wakes it.
         fence(Ordering::SeqCst);
         let before = self.bytes.fetch_add(bytes as isize, Ordering::SeqCst);
         let after = before + bytes as isize;
-        let reached = |step: &usize| before < *step as isize && after >= *step as isize;
-        let wanted = self.wanted.load(Ordering::SeqCst);
-        let is_enough = match wanted {
+        let reached = |threshold: &usize| before < *threshold as isize && after >= *threshold as isize;
+        let wake_threshold = self.wake_threshold.load(Ordering::SeqCst);
+        let is_enough = match wake_threshold {
             0 => before <= 0,
-            wanted => self.items.len() >= wanted,
+            wake_threshold => self.items.len() >= wake_threshold,
         };
-        if is_enough || steps.iter().any(reached) {
+        if is_enough || byte_thresholds.iter().any(reached) {
             self.waker.wake();
         }
     }
 
     /// Sets the queue length at which the receiver is woken; 0 wakes it for the first item. Check the queue again afterwards.
-    pub(crate) fn want(&self, items: usize) {
-        self.wanted.store(items, Ordering::SeqCst);
+    pub(crate) fn set_wake_threshold(&self, items: usize) {
+        self.wake_threshold.store(items, Ordering::SeqCst);
         fence(Ordering::SeqCst);
     }
 
@@ -70,13 +70,13 @@ impl<T> Queue<T> {
     }
 
     /// Returns the bytes queued plus those that the receiver buffers. Senders apply their limits to this.
-    pub(crate) fn kept_bytes(&self) -> usize {
-        self.waiting_bytes() + self.aside.load(Ordering::Relaxed)
+    pub(crate) fn total_bytes(&self) -> usize {
+        self.waiting_bytes() + self.buffered_bytes.load(Ordering::Relaxed)
     }
 
     /// Sets the number of bytes that the receiver buffers.
-    pub(crate) fn set_aside(&self, bytes: usize) {
-        self.aside.store(bytes, Ordering::Relaxed);
+    pub(crate) fn set_buffered_bytes(&self, bytes: usize) {
+        self.buffered_bytes.store(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn pop(&self) -> Option<T> {

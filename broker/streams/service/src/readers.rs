@@ -12,12 +12,12 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::error::Error;
 use crate::from_storage;
-use crate::machine::{GroupMachine, Misses, View};
+use crate::machine::{GroupMachine, MissHistory, View};
 
 /// Maximum queued reads. Further ones are refused, and may be retried by the caller.
-const MAX_WAITING: usize = 1024;
+const MAX_QUEUED_READS: usize = 1024;
 
-type Read = Box<dyn FnOnce() + Send>;
+type ReadJob = Box<dyn FnOnce() + Send>;
 
 /// A thread pool that starts disk reads in FIFO order.
 #[derive(Clone)]
@@ -25,9 +25,9 @@ pub(crate) struct Readers(Arc<Pool>);
 
 struct Pool {
     /// `None` once closed.
-    reads: ArcSwapOption<Sender<Read>>,
+    reads: ArcSwapOption<Sender<ReadJob>>,
     /// Number of reads that are queued or running.
-    under_way: Arc<AtomicUsize>,
+    in_flight: Arc<AtomicUsize>,
     /// One receiver per thread, signalled when it exits.
     ended: Mutex<Vec<oneshot::Receiver<()>>>,
     /// At most a quarter of the threads decompress, so that the others remain free for the disk.
@@ -35,9 +35,9 @@ struct Pool {
 }
 
 /// Counts one read as in flight until it is dropped.
-struct UnderWay(Arc<AtomicUsize>);
+struct InFlightGuard(Arc<AtomicUsize>);
 
-impl Drop for UnderWay {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -47,7 +47,7 @@ impl Readers {
     /// # Errors
     /// A thread cannot be spawned.
     pub(crate) fn start(threads: usize) -> io::Result<Self> {
-        let (sender, receiver) = bounded::<Read>(MAX_WAITING);
+        let (sender, receiver) = bounded::<ReadJob>(MAX_QUEUED_READS);
         let mut all_ended = Vec::new();
         for _ in 0..threads {
             let (end, ended) = oneshot::channel();
@@ -61,7 +61,7 @@ impl Readers {
         }
         Ok(Self(Arc::new(Pool {
             reads: ArcSwapOption::from_pointee(sender),
-            under_way: Arc::default(),
+            in_flight: Arc::default(),
             ended: Mutex::new(all_ended),
             decompressing: Arc::new(Semaphore::new(threads.div_ceil(4))),
         })))
@@ -78,7 +78,7 @@ impl Readers {
 
     /// Whether no read is queued or running.
     pub(crate) fn are_idle(&self) -> bool {
-        self.0.under_way.load(Ordering::Relaxed) == 0
+        self.0.in_flight.load(Ordering::Relaxed) == 0
     }
 
     /// Queues a read. Returns false if the queue is full or closed.
@@ -93,28 +93,28 @@ impl Readers {
         read: impl FnOnce() -> R + Send + 'static,
         then: impl FnOnce(R) + Send + 'static,
     ) -> bool {
-        self.0.under_way.fetch_add(1, Ordering::Relaxed);
-        let under_way = UnderWay(Arc::clone(&self.0.under_way));
-        let both = move || {
+        self.0.in_flight.fetch_add(1, Ordering::Relaxed);
+        let in_flight = InFlightGuard(Arc::clone(&self.0.in_flight));
+        let job = move || {
             let found = read();
-            drop(under_way);
+            drop(in_flight);
             then(found);
         };
         let reads = self.0.reads.load();
         reads
             .as_ref()
-            .is_some_and(|reads| reads.try_send(Box::new(both)).is_ok())
+            .is_some_and(|reads| reads.try_send(Box::new(job)).is_ok())
     }
 
     /// Runs a read on the pool and waits for its result.
-    pub(crate) async fn ask<R: Send + 'static>(
+    pub(crate) async fn run<R: Send + 'static>(
         &self,
         read: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, Error> {
-        let (tell, answer) = oneshot::channel();
+        let (reply_tx, reply) = oneshot::channel();
         // The caller may have stopped waiting.
-        match self.read_then(read, move |found| drop(tell.send(found))) {
-            true => answer.await.map_err(|_| Error::NotAvailable),
+        match self.read_then(read, move |found| drop(reply_tx.send(found))) {
+            true => reply.await.map_err(|_| Error::NotAvailable),
             false => Err(Error::TooManyRequests),
         }
     }
@@ -124,9 +124,9 @@ impl Readers {
         &self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, Error> {
-        let turn = Arc::clone(&self.0.decompressing).acquire_owned().await;
-        self.ask(move || {
-            let _turn = turn;
+        let permit = Arc::clone(&self.0.decompressing).acquire_owned().await;
+        self.run(move || {
+            let _permit = permit;
             work()
         })
         .await
@@ -134,20 +134,20 @@ impl Readers {
 
     /// Runs a lookup on a group's state without holding its lock during I/O. Cache misses are loaded on a reader thread, and the
     /// lookup is repeated.
-    pub(crate) async fn look<R>(
+    pub(crate) async fn lookup<R>(
         &self,
         machine: &Arc<GroupMachine>,
-        mut look: impl FnMut(&mut View) -> Result<R, Error>,
+        mut query: impl FnMut(&mut View) -> Result<R, Error>,
     ) -> Result<R, Error> {
-        let mut misses = Misses::default();
+        let mut misses = MissHistory::default();
         loop {
-            let (found, missed) = machine.glance(&mut look);
+            let (found, missed) = machine.read_cached(&mut query);
             let Some(missed) = missed else { return found };
-            let Some(ahead_bytes) = misses.note(&missed) else {
-                return machine.with(look);
+            let Some(ahead_bytes) = misses.record(&missed) else {
+                return machine.with(query);
             };
             let machine = Arc::clone(machine);
-            self.ask(move || machine.fetch(&missed, ahead_bytes))
+            self.run(move || machine.fetch(&missed, ahead_bytes))
                 .await?
                 .map_err(from_storage)?;
         }

@@ -10,31 +10,31 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::account::AccountUsage;
 use crate::command::StreamId;
-use crate::engine::Awaited;
-use crate::entrance::Gate;
+use crate::delivery::SubscriptionWaiters;
 use crate::handle::StreamRef;
-use crate::machine::{Grown, View};
+use crate::ingress::RedirectLock;
+use crate::machine::{UsageDelta, View};
 use crate::options::Options;
 use crate::types::AccountLimits;
 
 /// Shards per table. A change copies one shard, which holds about 100 entries with 100,000 streams.
 const SHARDS: usize = 1024;
 
-type Names = HashMap<(Arc<str>, Arc<str>), StreamRef, FixedState>;
-type Numbers = HashMap<StreamId, StreamRef, FixedState>;
+type StreamsByName = HashMap<(Arc<str>, Arc<str>), StreamRef, FixedState>;
+type StreamsById = HashMap<StreamId, StreamRef, FixedState>;
 
 /// All streams of a node. Readers take no lock.
 pub(crate) struct Registry {
-    names: Vec<ArcSwap<Names>>,
-    numbers: Vec<ArcSwap<Numbers>>,
+    by_name: Vec<ArcSwap<StreamsByName>>,
+    by_id: Vec<ArcSwap<StreamsById>>,
     accounts: Mutex<HashMap<Arc<str>, Arc<AccountUsage>>>,
     default_limits: ArcSwap<AccountLimits>,
     node: Arc<AccountUsage>,
     /// Serializes changes.
-    changing: Mutex<()>,
+    write_lock: Mutex<()>,
     deferred: Mutex<BTreeSet<StreamId>>,
-    awaited: Arc<Awaited>,
-    gate: Arc<Gate>,
+    awaited: Arc<SubscriptionWaiters>,
+    redirect_lock: Arc<RedirectLock>,
 }
 
 impl Registry {
@@ -50,15 +50,15 @@ impl Registry {
             .map(|(name, limits)| (Arc::from(&**name), Arc::new(AccountUsage::new(*limits))))
             .collect();
         Self {
-            names: (0..SHARDS).map(|_| ArcSwap::default()).collect(),
-            numbers: (0..SHARDS).map(|_| ArcSwap::default()).collect(),
+            by_name: (0..SHARDS).map(|_| ArcSwap::default()).collect(),
+            by_id: (0..SHARDS).map(|_| ArcSwap::default()).collect(),
             accounts: Mutex::new(accounts),
             default_limits: ArcSwap::from_pointee(options.default_limits),
             node,
-            changing: Mutex::new(()),
+            write_lock: Mutex::new(()),
             deferred: Mutex::default(),
             awaited: Arc::default(),
-            gate: Arc::default(),
+            redirect_lock: Arc::default(),
         }
     }
 
@@ -76,27 +76,27 @@ impl Registry {
     }
 
     pub(crate) fn find(&self, account: &str, name: &str) -> Option<StreamRef> {
-        let shard = self.names[name_shard(account, name)].load();
-        shard.get(&(account, name) as &dyn Pair).cloned()
+        let shard = self.by_name[name_shard(account, name)].load();
+        shard.get(&(account, name) as &dyn NameKey).cloned()
     }
 
     pub(crate) fn by_id(&self, id: StreamId) -> Option<StreamRef> {
-        self.numbers[id.0 as usize % SHARDS].load().get(&id).cloned()
+        self.by_id[id.0 as usize % SHARDS].load().get(&id).cloned()
     }
 
     /// Adds the state machine's size changes to account usage. This runs under the machine's lock, so a caller that finds no
     /// changes knows that all have been counted.
-    pub(crate) fn count(&self, view: &mut View) {
-        self.add(view.take_grown());
+    pub(crate) fn record_usage(&self, view: &mut View) {
+        self.add(view.take_usage_deltas());
     }
 
     /// Subtracts all of a state machine's data from account usage, before its state is discarded.
-    pub(crate) fn give_up(&self, view: &mut View) {
-        self.add(view.give_up_held());
+    pub(crate) fn release_usage(&self, view: &mut View) {
+        self.add(view.release_usage());
     }
 
-    fn add(&self, grown: Vec<Grown>) {
-        for Grown {
+    fn add(&self, grown: Vec<UsageDelta>) {
+        for UsageDelta {
             account,
             storage,
             bytes,
@@ -113,31 +113,34 @@ impl Registry {
     }
 
     pub(crate) fn insert(&self, stream: &StreamRef) {
-        let _changing = self.changing.lock();
+        let _guard = self.write_lock.lock();
         let (account, name) = (stream.account(), stream.name());
-        change(&self.names[name_shard(account, name)], |names| {
+        update_shard(&self.by_name[name_shard(account, name)], |names| {
             names.insert((Arc::clone(account), Arc::clone(name)), stream.clone());
         });
-        change(&self.numbers[stream.id().0 as usize % SHARDS], |numbers| {
-            numbers.insert(stream.id(), stream.clone());
+        update_shard(&self.by_id[stream.id().0 as usize % SHARDS], |by_id| {
+            by_id.insert(stream.id(), stream.clone());
         });
     }
 
     pub(crate) fn remove(&self, stream: &StreamRef) {
-        let _changing = self.changing.lock();
+        let _guard = self.write_lock.lock();
         let key = (Arc::clone(stream.account()), Arc::clone(stream.name()));
-        change(&self.names[name_shard(&key.0, &key.1)], |names| {
-            if names.get(&key).is_some_and(|of| of.id() == stream.id()) {
+        update_shard(&self.by_name[name_shard(&key.0, &key.1)], |names| {
+            if names
+                .get(&key)
+                .is_some_and(|registered| registered.id() == stream.id())
+            {
                 names.remove(&key);
             }
         });
-        change(&self.numbers[stream.id().0 as usize % SHARDS], |numbers| {
-            numbers.remove(&stream.id());
+        update_shard(&self.by_id[stream.id().0 as usize % SHARDS], |by_id| {
+            by_id.remove(&stream.id());
         });
     }
 
     /// Returns the deliver subjects of push consumers that wait for a subscriber.
-    pub(crate) fn awaited(&self) -> &Arc<Awaited> {
+    pub(crate) fn awaited(&self) -> &Arc<SubscriptionWaiters> {
         &self.awaited
     }
 
@@ -147,8 +150,8 @@ impl Registry {
     }
 
     /// Returns the lock that orders publishes against stream redirects.
-    pub(crate) fn gate(&self) -> Arc<Gate> {
-        Arc::clone(&self.gate)
+    pub(crate) fn redirect_lock(&self) -> Arc<RedirectLock> {
+        Arc::clone(&self.redirect_lock)
     }
 
     /// Replaces the account limits. Accounts that are not listed get `default`.
@@ -184,7 +187,7 @@ impl Registry {
     }
 }
 
-fn change<M: Clone>(shard: &ArcSwap<M>, change: impl FnOnce(&mut M)) {
+fn update_shard<M: Clone>(shard: &ArcSwap<M>, change: impl FnOnce(&mut M)) {
     let mut map = M::clone(&shard.load());
     change(&mut map);
     shard.store(Arc::new(map));
@@ -195,38 +198,38 @@ fn name_shard(account: &str, name: &str) -> usize {
 }
 
 /// An owned or borrowed `(account, name)` key, so that lookups need not allocate.
-trait Pair {
+trait NameKey {
     fn pair(&self) -> (&str, &str);
 }
 
-impl Pair for (Arc<str>, Arc<str>) {
+impl NameKey for (Arc<str>, Arc<str>) {
     fn pair(&self) -> (&str, &str) {
         (&self.0, &self.1)
     }
 }
 
-impl Pair for (&str, &str) {
+impl NameKey for (&str, &str) {
     fn pair(&self) -> (&str, &str) {
         *self
     }
 }
 
-impl<'a> std::borrow::Borrow<dyn Pair + 'a> for (Arc<str>, Arc<str>) {
-    fn borrow(&self) -> &(dyn Pair + 'a) {
+impl<'a> std::borrow::Borrow<dyn NameKey + 'a> for (Arc<str>, Arc<str>) {
+    fn borrow(&self) -> &(dyn NameKey + 'a) {
         self
     }
 }
 
-impl std::hash::Hash for dyn Pair + '_ {
+impl std::hash::Hash for dyn NameKey + '_ {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         self.pair().hash(state);
     }
 }
 
-impl PartialEq for dyn Pair + '_ {
+impl PartialEq for dyn NameKey + '_ {
     fn eq(&self, other: &Self) -> bool {
         self.pair() == other.pair()
     }
 }
 
-impl Eq for dyn Pair + '_ {}
+impl Eq for dyn NameKey + '_ {}

@@ -1,11 +1,11 @@
-//! Measures the CPU time of applying entries: `cargo run --release -p mainstem-streams --example apply`.
+//! Measures the CPU time of applying entries: `cargo run --release -p mainstem-streams-state --example apply`.
 
 use std::error::Error;
 use std::sync::Arc;
 
 use mainstem_raft::Machine;
 use mainstem_record::{EntryBuilder, Native, Record};
-use mainstem_storage::{Batch, Entry, GroupId, Kept, Options, Storage};
+use mainstem_storage::{Batch, Durability, Entry, GroupId, Options, Storage};
 use mainstem_streams_model::command::{Command, Conditions, Publish, StreamId};
 use mainstem_streams_model::config::StreamConfig;
 use mainstem_streams_model::matching::Filters;
@@ -16,7 +16,7 @@ type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 /// Trailer that Raft appends to an entry's data: node, term, kind (1: proposed), version.
 const TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
 /// Publishes per entry.
-const BATCH: u64 = 400;
+const PUBLISHES_PER_ENTRY: u64 = 400;
 /// Dirty bytes at which Raft requests a checkpoint.
 const CHECKPOINT_BYTES: usize = 8 << 20;
 
@@ -38,7 +38,7 @@ fn cpu_ns() -> Outcome<u64> {
 impl<'a> Run<'a> {
     fn new(store: &'a Storage, group: u32, streams: u64, config: &StreamConfig) -> Outcome<Self> {
         let group = GroupId(group);
-        store.log.open_group(group, Kept::Memory)?;
+        store.log.open_group(group, Durability::Memory)?;
         let machine = GroupMachine::open(group, Arc::clone(&store.log), Arc::clone(&store.state), || {})?;
         let mut run = Self {
             store,
@@ -96,11 +96,11 @@ impl<'a> Run<'a> {
     }
 
     /// Publishes `entries` full entries and prints the cost per message. `subject` maps a random number to a stream and subject.
-    fn publish(&mut self, what: &str, entries: u64, subject: impl Fn(u64) -> (StreamId, String)) -> Outcome {
+    fn publish(&mut self, label: &str, entries: u64, subject: impl Fn(u64) -> (StreamId, String)) -> Outcome {
         let (before, mut spent_ns) = (self.rows_bytes, 0);
         for number in 0..entries {
             let mut entry = EntryBuilder::new(number * 1_000_000);
-            for _ in 0..BATCH {
+            for _ in 0..PUBLISHES_PER_ENTRY {
                 let (stream, subject) = subject(self.random());
                 let native = Native {
                     subject: subject.as_bytes(),
@@ -115,10 +115,10 @@ impl<'a> Run<'a> {
             }
             spent_ns += self.apply(entry)?;
         }
-        let messages = entries * BATCH;
+        let messages = entries * PUBLISHES_PER_ENTRY;
         let ns = spent_ns / messages;
         let rows = (self.rows_bytes - before) as f64 / messages as f64;
-        println!("{what}: {ns} ns a message, {rows:.1} bytes of rows a message");
+        println!("{label}: {ns} ns a message, {rows:.1} bytes of rows a message");
         Ok(())
     }
 }
@@ -137,8 +137,8 @@ fn config(max_msgs_per_subject: i64, max_msgs: i64) -> StreamConfig {
 }
 
 fn main() -> Outcome {
-    let folder = tempfile::tempdir()?;
-    let store = &Storage::open(folder.path(), Options::default())?;
+    let dir = tempfile::tempdir()?;
+    let store = &Storage::open(dir.path(), Options::default())?;
     let mut run = Run::new(store, 1, 10_000, &config(-1, -1))?;
     run.publish("one stream, one subject", 2000, |_| (StreamId(0), "a.b.c".into()))?;
     run.publish("10,000 streams at random", 2000, |at| {
@@ -147,7 +147,7 @@ fn main() -> Outcome {
     run.publish("one stream, 100,000 subjects at random", 2000, |at| {
         (StreamId(0), format!("sensor.{}", at % 100_000))
     })?;
-    look(&run)?;
+    measure_reads(&run)?;
     let mut run = Run::new(store, 2, 1, &config(1, -1))?;
     run.publish("a bucket of 100,000 keys, filled and overwritten", 2000, |at| {
         (StreamId(0), format!("$KV.b.{}", at % 100_000))
@@ -162,7 +162,7 @@ fn main() -> Outcome {
     })
 }
 
-fn look(run: &Run<'_>) -> Outcome {
+fn measure_reads(run: &Run<'_>) -> Outcome {
     let start = cpu_ns()?;
     let (mut from, mut messages, mut positions) = (1, 0_u64, Vec::new());
     loop {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use mainstem_raft::Machine;
 use mainstem_record::{EntryBuilder, Native, Record};
-use mainstem_storage::{Batch, Entry, GroupId, Kept, Options, Storage};
+use mainstem_storage::{Batch, Durability, Entry, GroupId, Options, Storage};
 use mainstem_streams_model::command::{Command, Conditions, Outcome, Publish, StreamId};
 use mainstem_streams_model::config::StreamConfig;
 use mainstem_streams_state::machine::GroupMachine;
@@ -18,7 +18,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 const TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
 const STREAM: StreamId = StreamId(1);
 /// Publishes per entry.
-const BATCH: u64 = 300;
+const PUBLISHES_PER_ENTRY: u64 = 300;
 /// Dirty bytes at which Raft requests a checkpoint.
 const CHECKPOINT_BYTES: usize = 4 << 20;
 
@@ -38,7 +38,7 @@ impl Group<'_> {
             data: [&data[..], &TRAILER].concat().into(),
         };
         self.store.log.append(self.id, vec![stored], Box::new(|_| {}));
-        let begun = Instant::now();
+        let started = Instant::now();
         let outcomes = self.machine.apply(index, &data)?;
         if self.machine.dirty_bytes() > CHECKPOINT_BYTES {
             let mut batch = Batch::default();
@@ -46,9 +46,9 @@ impl Group<'_> {
             self.store.state.write(batch)?;
             self.machine.written();
         }
-        let took = begun.elapsed();
+        let elapsed = started.elapsed();
         let outcomes = outcomes.downcast::<Vec<Outcome>>().map_err(|_| "no outcomes")?;
-        Ok((outcomes.last().cloned().ok_or("no outcome")?, took))
+        Ok((outcomes.last().cloned().ok_or("no outcome")?, elapsed))
     }
 
     fn command(&self, command: &Command) -> Result<(Outcome, Duration)> {
@@ -59,9 +59,9 @@ impl Group<'_> {
 
     /// Stores `messages` messages. Their lengths alternate, so that the index has about one run per message.
     fn fill(&self, messages: u64) -> Result {
-        for first in (0..messages).step_by(BATCH as usize) {
+        for first in (0..messages).step_by(PUBLISHES_PER_ENTRY as usize) {
             let mut entry = EntryBuilder::new(first);
-            for number in first..messages.min(first + BATCH) {
+            for number in first..messages.min(first + PUBLISHES_PER_ENTRY) {
                 let subject = format!("a.{number}");
                 let native = Native {
                     subject: subject.as_bytes(),
@@ -80,22 +80,22 @@ impl Group<'_> {
     }
 
     /// Repeats a command until it removes no more messages, and prints the timings.
-    fn remove(&self, what: &str, command: &Command) -> Result {
-        let (mut removed, mut longest, mut times, begun) = (0, Duration::ZERO, 0, Instant::now());
+    fn remove(&self, label: &str, command: &Command) -> Result {
+        let (mut removed, mut longest, mut times, started) = (0, Duration::ZERO, 0, Instant::now());
         loop {
-            let (outcome, took) = self.command(command)?;
-            longest = longest.max(took);
+            let (outcome, elapsed) = self.command(command)?;
+            longest = longest.max(elapsed);
             times += 1;
             match outcome {
-                Outcome::Done { removed: more } | Outcome::Partly { removed: more } if more > 0 => {
+                Outcome::Done { removed: more } | Outcome::Partial { removed: more } if more > 0 => {
                     removed += more
                 }
                 _ => break,
             }
         }
         println!(
-            "{what}: {removed} messages in {:.3} s, {times} commands, the longest {:.1} ms",
-            begun.elapsed().as_secs_f64(),
+            "{label}: {removed} messages in {:.3} s, {times} commands, the longest {:.1} ms",
+            started.elapsed().as_secs_f64(),
             longest.as_secs_f64() * 1e3
         );
         Ok(())
@@ -127,8 +127,8 @@ fn main() -> Result {
     let messages: u64 = std::env::args()
         .nth(1)
         .map_or(Ok(1_000_000), |text| text.parse())?;
-    let folder = tempfile::tempdir()?;
-    let store = &Storage::open(folder.path(), Options::default())?;
+    let dir = tempfile::tempdir()?;
+    let store = &Storage::open(dir.path(), Options::default())?;
     let commands = [
         ("purge", purge("", 0, 0)),
         ("delete", Command::DeleteStream { stream: STREAM }),
@@ -150,9 +150,9 @@ fn main() -> Result {
         ),
         ("purge of a filter", purge("a.*", 0, 0)),
     ];
-    for (number, (what, command)) in (1..).zip(commands) {
+    for (number, (label, command)) in (1..).zip(commands) {
         let id = GroupId(number);
-        store.log.open_group(id, Kept::Synced)?;
+        store.log.open_group(id, Durability::Synced)?;
         let machine = GroupMachine::open(id, Arc::clone(&store.log), Arc::clone(&store.state), || {})?;
         let group = Group { store, id, machine };
         group.command(&Command::CreateStream {
@@ -161,7 +161,7 @@ fn main() -> Result {
             config: config(-1),
         })?;
         group.fill(messages)?;
-        group.remove(what, &command)?;
+        group.remove(label, &command)?;
     }
     Ok(())
 }

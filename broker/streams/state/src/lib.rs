@@ -12,7 +12,7 @@ pub mod meta;
 
 use mainstem_storage::StorageError;
 use mainstem_streams_model::error::Error;
-use mainstem_streams_model::{command, config, error, level, matching, timed};
+use mainstem_streams_model::{command, config, error, format_version, matching, timed};
 
 /// Maps a storage error to the error that clients see.
 pub fn from_storage(error: StorageError) -> Error {

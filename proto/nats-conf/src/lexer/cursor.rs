@@ -17,7 +17,7 @@ pub(super) struct Cursor<'t> {
     /// Position of the line feed before the line of `at`; 0 on the first line.
     line_start: usize,
     /// Like `line_start`, for the line of `start`.
-    item_line_start: usize,
+    token_line_start: usize,
 }
 
 impl<'t> Cursor<'t> {
@@ -29,7 +29,7 @@ impl<'t> Cursor<'t> {
             width: 0,
             line: 1,
             line_start: 0,
-            item_line_start: 0,
+            token_line_start: 0,
         }
     }
 
@@ -74,11 +74,11 @@ impl<'t> Cursor<'t> {
     /// Starts the next token at the current position.
     pub fn skip(&mut self) {
         self.start = self.at;
-        self.item_line_start = self.line_start;
+        self.token_line_start = self.line_start;
     }
 
     /// The current token's bytes so far.
-    pub fn item(&self) -> &'t [u8] {
+    pub fn token(&self) -> &'t [u8] {
         &self.text[self.start..self.at]
     }
 
@@ -86,15 +86,15 @@ impl<'t> Cursor<'t> {
         &self.text[from..to]
     }
 
-    pub fn has_item(&self) -> bool {
+    pub fn has_token(&self) -> bool {
         self.at > self.start
     }
 
     /// Column of a token that ends here and whose value is `value_bytes` long.
-    pub fn item_column(&self, value_bytes: usize) -> u32 {
+    pub fn token_column(&self, value_bytes: usize) -> u32 {
         column(
             self.at
-                .saturating_sub(self.item_line_start)
+                .saturating_sub(self.token_line_start)
                 .saturating_sub(value_bytes),
         )
     }
@@ -115,8 +115,8 @@ fn decode(text: &[u8]) -> (char, usize) {
     if is_ascii {
         return (char::from(text[0]), 1);
     }
-    let whole = (2..=text.len().min(4)).find_map(|width| std::str::from_utf8(&text[..width]).ok());
-    match whole.and_then(|text| text.chars().next()) {
+    let valid = (2..=text.len().min(4)).find_map(|width| std::str::from_utf8(&text[..width]).ok());
+    match valid.and_then(|text| text.chars().next()) {
         Some(character) => (character, character.len_utf8()),
         None => (char::REPLACEMENT_CHARACTER, 1),
     }

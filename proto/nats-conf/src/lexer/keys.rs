@@ -1,7 +1,7 @@
 //! Scans keys and `include` directives, which may appear wherever a key may.
 
 use super::cursor::END;
-use super::{ItemKind, Lexer, State, Step};
+use super::{Lexer, State, Step, TokenKind};
 
 /// The context of a key, which determines its error handling.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Lexer<'_> {
                 _ => self.cursor.next(),
             };
         }
-        self.emit(ItemKind::Key)?;
+        self.emit(TokenKind::Key)?;
         self.cursor.next();
         self.cursor.skip();
         self.key_end(scope)
@@ -64,10 +64,10 @@ impl Lexer<'_> {
         self.cursor.next();
         loop {
             match self.cursor.peek() {
-                c if c.is_whitespace() && self.cursor.item().eq_ignore_ascii_case(b"include") => {
+                c if c.is_whitespace() && self.cursor.token().eq_ignore_ascii_case(b"include") => {
                     self.cursor.skip();
                     if scope == Scope::Map {
-                        self.after.push(State::MapValueEnd);
+                        self.return_states.push(State::MapValueEnd);
                     }
                     return self.include();
                 }
@@ -77,7 +77,7 @@ impl Lexer<'_> {
                 _ => self.cursor.next(),
             };
         }
-        self.emit(ItemKind::Key)?;
+        self.emit(TokenKind::Key)?;
         self.key_end(scope)
     }
 
@@ -87,7 +87,7 @@ impl Lexer<'_> {
             match self.cursor.next() {
                 c if c.is_whitespace() => self.cursor.skip(),
                 END if scope == Scope::Top => {
-                    self.emit(ItemKind::End)?;
+                    self.emit(TokenKind::End)?;
                     return Ok(State::End);
                 }
                 c => {
@@ -112,12 +112,12 @@ impl Lexer<'_> {
             match self.cursor.next() {
                 c if c.is_whitespace() => self.cursor.skip(),
                 ',' => return Err("Unexpected map value terminator \",\".".into()),
-                '}' => return self.close(ItemKind::MapEnd),
+                '}' => return self.close(TokenKind::MapEnd),
                 _ => break,
             }
         }
         self.cursor.back();
-        self.after.push(State::MapValueEnd);
+        self.return_states.push(State::MapValueEnd);
         Ok(State::Value)
     }
 
@@ -152,28 +152,28 @@ impl Lexer<'_> {
                 _ => {}
             }
         }
-        self.emit_before_quote(ItemKind::Include)
+        self.emit_before_quote(TokenKind::Include)
     }
 
     fn bare_include(&mut self) -> Step {
         loop {
             match self.cursor.next() {
                 '\n' | '\r' | END | ';' | '}' | ' ' | '\t' => break,
-                '\'' => return self.emit_before_quote(ItemKind::Include),
+                '\'' => return self.emit_before_quote(TokenKind::Include),
                 _ => {}
             }
         }
         self.cursor.back();
-        self.emit(ItemKind::Include)?;
-        self.back_out()
+        self.emit(TokenKind::Include)?;
+        self.pop_state()
     }
 
     /// Emits a token whose closing quote was just read.
-    pub(super) fn emit_before_quote(&mut self, kind: ItemKind) -> Step {
+    pub(super) fn emit_before_quote(&mut self, kind: TokenKind) -> Step {
         self.cursor.back();
         self.emit(kind)?;
         self.cursor.next();
         self.cursor.skip();
-        self.back_out()
+        self.pop_state()
     }
 }

@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 use cursor::{Cursor, END};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Item {
-    pub kind: ItemKind,
+pub(crate) struct Token {
+    pub kind: TokenKind,
     pub text: String,
     /// Line on which the token ends.
     pub line: u32,
@@ -21,7 +21,7 @@ pub(crate) struct Item {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ItemKind {
+pub(crate) enum TokenKind {
     Key,
     Include,
     String,
@@ -79,8 +79,8 @@ pub(crate) struct Lexer<'t> {
     cursor: Cursor<'t>,
     state: State,
     /// Stack of states to return to, innermost last.
-    after: Vec<State>,
-    ready: VecDeque<Item>,
+    return_states: Vec<State>,
+    ready: VecDeque<Token>,
     /// The unescaped prefix of the current string; `None` until its first escape sequence.
     unescaped: Option<Vec<u8>>,
 }
@@ -90,17 +90,17 @@ impl<'t> Lexer<'t> {
         Self {
             cursor: Cursor::new(text),
             state: State::Top,
-            after: Vec::new(),
+            return_states: Vec::new(),
             ready: VecDeque::new(),
             unescaped: None,
         }
     }
 
     /// Returns the next token. After the last, every call returns [`TokenKind::End`].
-    pub fn next_item(&mut self) -> Result<Item, LexError> {
+    pub fn next_token(&mut self) -> Result<Token, LexError> {
         loop {
-            if let Some(item) = self.ready.pop_front() {
-                return Ok(item);
+            if let Some(token) = self.ready.pop_front() {
+                return Ok(token);
             }
             self.state = self.step().map_err(|reason| LexError {
                 line: self.cursor.line,
@@ -112,7 +112,7 @@ impl<'t> Lexer<'t> {
 
     /// The current nesting depth of maps, arrays and blocks.
     pub fn nesting(&self) -> usize {
-        self.after.len()
+        self.return_states.len()
     }
 
     fn step(&mut self) -> Step {
@@ -135,7 +135,7 @@ impl<'t> Lexer<'t> {
         match self.cursor.next() {
             c if c.is_whitespace() => self.skip_to(State::Top),
             '{' => {
-                self.after.push(State::Top);
+                self.return_states.push(State::Top);
                 self.skip_to(State::Block)
             }
             '#' => self.comment(State::Top),
@@ -143,7 +143,7 @@ impl<'t> Lexer<'t> {
             '/' | END => self.end(),
             _ => {
                 self.cursor.back();
-                self.after.push(State::TopEnd);
+                self.return_states.push(State::TopEnd);
                 self.key()
             }
         }
@@ -157,7 +157,7 @@ impl<'t> Lexer<'t> {
             '\n' | '\r' | END | ';' | ',' | '}' => self.skip_to(State::Top),
             other => Err(format!(
                 "Expected a top-level value to end with a new line, comment or EOF, but got '{}' instead.",
-                shown(other)
+                display_char(other)
             )),
         }
     }
@@ -166,19 +166,19 @@ impl<'t> Lexer<'t> {
         match self.cursor.next() {
             c if c.is_whitespace() => self.skip_to(State::Block),
             '{' => {
-                self.after.push(State::BlockEnd);
+                self.return_states.push(State::BlockEnd);
                 self.skip_to(State::Block)
             }
             '}' => {
                 self.cursor.skip();
-                self.back_out()
+                self.pop_state()
             }
             '#' => self.comment(State::Block),
             '/' if self.cursor.take('/') => self.comment(State::Block),
             '/' | END => self.end(),
             _ => {
                 self.cursor.back();
-                self.after.push(State::BlockValueEnd);
+                self.return_states.push(State::BlockValueEnd);
                 self.key()
             }
         }
@@ -196,7 +196,7 @@ impl<'t> Lexer<'t> {
             }
             other => Err(format!(
                 "Expected a block-level value to end with a new line, comment or EOF, but got '{}' instead.",
-                shown(other)
+                display_char(other)
             )),
         }
     }
@@ -209,11 +209,11 @@ impl<'t> Lexer<'t> {
             ';' | ',' => self.skip_to(State::Block),
             '}' => {
                 self.cursor.skip();
-                self.back_out()
+                self.pop_state()
             }
             other => Err(format!(
                 "Expected a block-level to end with a '}}', but got '{}' instead.",
-                shown(other)
+                display_char(other)
             )),
         }
     }
@@ -224,10 +224,10 @@ impl<'t> Lexer<'t> {
             '#' => self.comment(State::Array),
             '/' if self.cursor.take('/') => self.comment(State::Array),
             '/' | ',' => Err("Unexpected array value terminator ','.".into()),
-            ']' => self.close(ItemKind::ArrayEnd),
+            ']' => self.close(TokenKind::ArrayEnd),
             _ => {
                 self.cursor.back();
-                self.after.push(State::ArrayValueEnd);
+                self.return_states.push(State::ArrayValueEnd);
                 Ok(State::Value)
             }
         }
@@ -239,10 +239,10 @@ impl<'t> Lexer<'t> {
             '#' => self.comment(State::ArrayValueEnd),
             '/' if self.cursor.take('/') => self.comment(State::ArrayValueEnd),
             '/' | ',' | '\n' | '\r' => self.skip_to(State::Array),
-            ']' => self.close(ItemKind::ArrayEnd),
+            ']' => self.close(TokenKind::ArrayEnd),
             other => Err(format!(
                 "Expected an array value terminator \",\" or an array terminator \"]\", but got '{}' instead.",
-                shown(other)
+                display_char(other)
             )),
         }
     }
@@ -255,7 +255,7 @@ impl<'t> Lexer<'t> {
             }
             '}' => {
                 self.cursor.next();
-                self.close(ItemKind::MapEnd)
+                self.close(TokenKind::MapEnd)
             }
             '#' => {
                 self.cursor.next();
@@ -279,10 +279,10 @@ impl<'t> Lexer<'t> {
             '#' => self.comment(State::MapValueEnd),
             '/' if self.cursor.take('/') => self.comment(State::MapValueEnd),
             '/' | ';' | ',' | '\n' | '\r' => self.skip_to(State::Map),
-            '}' => self.close(ItemKind::MapEnd),
+            '}' => self.close(TokenKind::MapEnd),
             other => Err(format!(
                 "Expected a map value terminator \",\" or a map terminator \"}}\", but got '{}' instead.",
-                shown(other)
+                display_char(other)
             )),
         }
     }
@@ -298,17 +298,17 @@ impl<'t> Lexer<'t> {
 
     /// Handles the end of the text, which is an error inside a token.
     fn end(&mut self) -> Step {
-        if self.state != State::End && self.cursor.has_item() {
+        if self.state != State::End && self.cursor.has_token() {
             return Err("Unexpected EOF.".into());
         }
-        self.emit(ItemKind::End)?;
+        self.emit(TokenKind::End)?;
         Ok(State::End)
     }
 
-    fn close(&mut self, kind: ItemKind) -> Step {
+    fn close(&mut self, kind: TokenKind) -> Step {
         self.cursor.skip();
         self.emit(kind)?;
-        self.back_out()
+        self.pop_state()
     }
 
     fn skip_to(&mut self, next: State) -> Step {
@@ -316,19 +316,19 @@ impl<'t> Lexer<'t> {
         Ok(next)
     }
 
-    fn back_out(&mut self) -> Step {
-        self.after
+    fn pop_state(&mut self) -> Step {
+        self.return_states
             .pop()
             .ok_or_else(|| "Unexpected end of a value.".into())
     }
 
     /// Queues the text scanned since the last token as a token of type `kind`.
-    fn emit(&mut self, kind: ItemKind) -> Result<(), String> {
+    fn emit(&mut self, kind: TokenKind) -> Result<(), String> {
         let mut bytes = self.unescaped.take().unwrap_or_default();
-        bytes.extend_from_slice(self.cursor.item());
-        let (line, column) = (self.cursor.line, self.cursor.item_column(bytes.len()));
+        bytes.extend_from_slice(self.cursor.token());
+        let (line, column) = (self.cursor.line, self.cursor.token_column(bytes.len()));
         let text = String::from_utf8(bytes).map_err(|_| "String is not valid UTF-8.")?;
-        self.ready.push_back(Item {
+        self.ready.push_back(Token {
             kind,
             text,
             line,
@@ -339,7 +339,7 @@ impl<'t> Lexer<'t> {
     }
 }
 
-fn shown(character: char) -> String {
+fn display_char(character: char) -> String {
     if character == '\n' {
         "\\n".into()
     } else {

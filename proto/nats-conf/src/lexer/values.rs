@@ -1,7 +1,7 @@
 //! Scans values: strings, numbers, dates and raw blocks.
 
 use super::cursor::END;
-use super::{ItemKind, Lexer, State, Step, shown};
+use super::{Lexer, State, Step, TokenKind, display_char};
 
 /// Whether `c` ends an unquoted value.
 fn ends_value(c: char) -> bool {
@@ -13,7 +13,7 @@ fn is_number_suffix(c: char) -> bool {
     matches!(c.to_ascii_lowercase(), 'k' | 'm' | 'g' | 't' | 'p' | 'e')
 }
 
-fn is_switch(text: &[u8]) -> bool {
+fn is_bool_word(text: &[u8]) -> bool {
     ["true", "false", "on", "off", "yes", "no"]
         .iter()
         .any(|word| text.eq_ignore_ascii_case(word.as_bytes()))
@@ -25,12 +25,12 @@ impl Lexer<'_> {
             ' ' | '\t' => self.skip_to(State::Value),
             '[' => {
                 self.cursor.skip();
-                self.emit(ItemKind::ArrayStart)?;
+                self.emit(TokenKind::ArrayStart)?;
                 Ok(State::Array)
             }
             '{' => {
                 self.cursor.skip();
-                self.emit(ItemKind::MapStart)?;
+                self.emit(TokenKind::MapStart)?;
                 Ok(State::Map)
             }
             '\'' => {
@@ -60,7 +60,7 @@ impl Lexer<'_> {
     fn single_quoted(&mut self) -> Step {
         loop {
             match self.cursor.next() {
-                '\'' => return self.emit_before_quote(ItemKind::String),
+                '\'' => return self.emit_before_quote(TokenKind::String),
                 END => return self.end(),
                 _ => {}
             }
@@ -71,7 +71,7 @@ impl Lexer<'_> {
         loop {
             match self.cursor.next() {
                 '\\' => self.escape()?,
-                '"' => return self.emit_before_quote(ItemKind::String),
+                '"' => return self.emit_before_quote(TokenKind::String),
                 END => return self.end(),
                 _ => {}
             }
@@ -83,20 +83,20 @@ impl Lexer<'_> {
         loop {
             match self.cursor.next() {
                 '\\' => self.escape()?,
-                '\'' => return self.emit_before_quote(ItemKind::String),
+                '\'' => return self.emit_before_quote(TokenKind::String),
                 c if ends_value(c) => break,
                 _ => {}
             }
         }
         self.cursor.back();
-        let kind = match self.cursor.item() {
-            _ if self.unescaped.is_some() => ItemKind::String,
-            text if is_switch(text) => ItemKind::Bool,
+        let kind = match self.cursor.token() {
+            _ if self.unescaped.is_some() => TokenKind::String,
+            text if is_bool_word(text) => TokenKind::Bool,
             [b'$', ..] => {
                 self.cursor.start += 1;
-                ItemKind::Variable
+                TokenKind::Variable
             }
-            _ => ItemKind::String,
+            _ => TokenKind::String,
         };
         self.emit_value(kind)
     }
@@ -116,7 +116,7 @@ impl Lexer<'_> {
                 return Err(format!(
                     "Invalid escape character '{}'. Only the following escape characters are allowed: \
                      \\xXX, \\t, \\n, \\r, \\\", \\\\.",
-                    shown(other)
+                    display_char(other)
                 ));
             }
         };
@@ -162,10 +162,10 @@ impl Lexer<'_> {
     fn raw_block_end(&mut self, close: usize) -> Step {
         self.cursor.back();
         self.cursor.at = close;
-        self.emit(ItemKind::String)?;
+        self.emit(TokenKind::String)?;
         self.cursor.at = close + 1;
         self.cursor.skip();
-        self.back_out()
+        self.pop_state()
     }
 
     /// Scans an integer, float, date, address, or string that starts with a digit. The first digit is already consumed.
@@ -173,7 +173,7 @@ impl Lexer<'_> {
         loop {
             match self.cursor.next() {
                 '0'..='9' => {}
-                '-' if self.cursor.item().len() == 5 => return self.date_after_year(),
+                '-' if self.cursor.token().len() == 5 => return self.date_after_year(),
                 '-' => return Err("All ISO8601 dates must be in full Zulu form.".into()),
                 '.' => return self.fraction(),
                 c if is_number_suffix(c) => return self.number_suffix(),
@@ -182,14 +182,14 @@ impl Lexer<'_> {
             }
         }
         self.cursor.back();
-        self.emit_value(ItemKind::Integer)
+        self.emit_value(TokenKind::Integer)
     }
 
     fn negative_number(&mut self) -> Step {
         match self.cursor.next() {
             '0'..='9' => {}
             '.' => return Err("Floats must start with a digit, not '.'.".into()),
-            other => return Err(format!("Expected a digit but got '{}'.", shown(other))),
+            other => return Err(format!("Expected a digit but got '{}'.", display_char(other))),
         }
         loop {
             match self.cursor.next() {
@@ -200,7 +200,7 @@ impl Lexer<'_> {
             }
         }
         self.cursor.back();
-        self.emit_value(ItemKind::Integer)
+        self.emit_value(TokenKind::Integer)
     }
 
     /// Scans the rest of a suffix after its first letter. Any unexpected letter makes the entire value a string.
@@ -210,14 +210,14 @@ impl Lexer<'_> {
         let next = self.cursor.peek();
         let is_number = self.ends_number(next) || next.is_ascii_digit();
         if is_number {
-            self.emit_value(ItemKind::Integer)
+            self.emit_value(TokenKind::Integer)
         } else {
             self.bare_string()
         }
     }
 
     fn ends_number(&self, c: char) -> bool {
-        ends_value(c) && (c != ']' || self.after.last() == Some(&State::ArrayValueEnd))
+        ends_value(c) && (c != ']' || self.return_states.last() == Some(&State::ArrayValueEnd))
     }
 
     fn date_after_year(&mut self) -> Step {
@@ -226,24 +226,24 @@ impl Lexer<'_> {
             if expected == '0' && !found.is_ascii_digit() {
                 return Err(format!(
                     "Expected digit in ISO8601 datetime, but found '{}' instead.",
-                    shown(found)
+                    display_char(found)
                 ));
             }
             if expected != '0' && found != expected {
-                let found = shown(found);
+                let found = display_char(found);
                 return Err(format!(
                     "Expected '{expected}' in ISO8601 datetime, but found '{found}' instead."
                 ));
             }
         }
-        self.emit_value(ItemKind::Datetime)
+        self.emit_value(TokenKind::Datetime)
     }
 
     /// Scans the digits after a decimal point. A second point makes the value an address.
     fn fraction(&mut self) -> Step {
         let first = self.cursor.next();
         if !first.is_ascii_digit() {
-            let found = shown(first);
+            let found = display_char(first);
             return Err(format!(
                 "Floats must have a digit after the '.', but got '{found}' instead."
             ));
@@ -256,18 +256,18 @@ impl Lexer<'_> {
             }
         }
         self.cursor.back();
-        self.emit_value(ItemKind::Float)
+        self.emit_value(TokenKind::Float)
     }
 
     /// Scans the rest of an address such as `127.0.0.1:4222` or `0.0.0.0:-1`.
     fn address(&mut self) -> Step {
         while matches!(self.cursor.next(), '0'..='9' | '.' | ':' | '-') {}
         self.cursor.back();
-        self.emit_value(ItemKind::String)
+        self.emit_value(TokenKind::String)
     }
 
-    fn emit_value(&mut self, kind: ItemKind) -> Step {
+    fn emit_value(&mut self, kind: TokenKind) -> Step {
         self.emit(kind)?;
-        self.back_out()
+        self.pop_state()
     }
 }

@@ -1,6 +1,6 @@
 use std::path::Path;
 
-use super::{Given, error, json, parse_with};
+use super::{FakeSource, error, json, parse_with};
 use crate::{Source, limits, parse_bytes, parse_file};
 
 #[test]
@@ -21,11 +21,11 @@ fn a_raw_block_at_the_end_has_no_parenthesis() {
 }
 
 #[test]
-fn text_that_is_cut_off_or_no_utf8_is_refused() {
+fn truncated_or_non_utf8_text_is_refused() {
     assert_eq!(error("a = ['x', \""), "Parse error on line 1: 'Unexpected EOF.'");
-    let latin1 = parse_bytes(b"# \xe9\na = b\n", "", &Given::default());
+    let latin1 = parse_bytes(b"# \xe9\na = b\n", "", &FakeSource::default());
     assert!(latin1.is_ok(), "comments may hold anything");
-    let refused = parse_bytes(b"a = \xe9", "", &Given::default()).unwrap_err();
+    let refused = parse_bytes(b"a = \xe9", "", &FakeSource::default()).unwrap_err();
     assert_eq!(
         refused.to_string(),
         "Parse error on line 1: 'String is not valid UTF-8.'"
@@ -39,22 +39,22 @@ fn text_that_is_cut_off_or_no_utf8_is_refused() {
 #[test]
 fn nesting_is_bounded() {
     let nested = |depth: usize| format!("a = {}1{}", "{b = ".repeat(depth), "}".repeat(depth));
-    assert!(parse_with(&nested(60), &Given::default()).is_ok());
+    assert!(parse_with(&nested(60), &FakeSource::default()).is_ok());
     assert!(error(&nested(100_000)).contains("nested maps and arrays"));
     assert!(error(&format!("a = {}", "[".repeat(100_000))).contains("nested maps and arrays"));
 }
 
 #[test]
 fn includes_are_bounded() {
-    let cycle = Given::files(&[("a.conf", "include a.conf")]);
+    let cycle = FakeSource::files(&[("a.conf", "include a.conf")]);
     assert!(
         parse_file("a.conf", &cycle)
             .unwrap_err()
             .to_string()
             .contains("nested includes")
     );
-    struct Fan;
-    impl Source for Fan {
+    struct FanOutSource;
+    impl Source for FanOutSource {
         fn read(&self, path: &Path) -> Result<Vec<u8>, String> {
             let name = path.display().to_string();
             Ok(if name.len() > 8 {
@@ -68,7 +68,7 @@ fn includes_are_bounded() {
         }
     }
     assert!(
-        parse_file("f", &Fan)
+        parse_file("f", &FanOutSource)
             .unwrap_err()
             .to_string()
             .contains("files, at most")
@@ -87,7 +87,7 @@ fn variables_copy_no_more_than_the_limit() {
 #[test]
 fn byte_order_mark_and_cr_line_endings_are_accepted() {
     assert_eq!(json("\u{feff}a = True\r# c\rb = 2\r\n"), r#"{"a":true,"b":2}"#);
-    let files = Given::files(&[("a.conf", "a = 1\rb = $missing\r")]);
+    let files = FakeSource::files(&[("a.conf", "a = 1\rb = $missing\r")]);
     let error = parse_file("a.conf", &files).unwrap_err().to_string();
     assert!(error.contains("on line 2"), "{error}");
 }

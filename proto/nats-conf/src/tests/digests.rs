@@ -1,4 +1,4 @@
-use super::{Given, parse, parse_with};
+use super::{FakeSource, parse, parse_with};
 use crate::Map;
 
 fn sha256(map: &Map) -> String {
@@ -23,7 +23,7 @@ fn syntax_does_not_change_the_digest() {
 }
 
 #[test]
-fn variables_and_includes_count_as_what_they_stand_for() {
+fn digest_covers_expanded_variables_and_includes() {
     let text = "# substitutions\nBAR_USERS = { users = [ {user = \"bar\"} ]}\nhello = 'world'\naccounts {\n \
                 QUUX_USERS = [ { user: quux }]\n bar = $BAR_USERS\n quux = { users = $QUUX_USERS }\n}\n\
                 very { nested { env { VAR = 'NESTED', quux = $VAR }}}\n";
@@ -31,13 +31,13 @@ fn variables_and_includes_count_as_what_they_stand_for() {
         sha256(&parse(text)),
         "bddb282343249c26d3edcef9bfaa9d2711505fc67210380e871405ba394a9186"
     );
-    let given = Given::files(&[
+    let source = FakeSource::files(&[
         ("foo.conf", " users = [{user = \"foo\"}]"),
         ("quux.conf", " users = [{user = \"quux\"}]"),
     ]);
     let text = "accounts {\n foo { include 'foo.conf'}\n bar { users = [{user = \"bar\"}] }\n quux { include 'quux.conf'}\n}";
     assert_eq!(
-        sha256(&parse_with(text, &given).unwrap()),
+        sha256(&parse_with(text, &source).unwrap()),
         "e72d70c91b64b0f880f86decb95ec2600cbdcf8bdcd2355fce5ebc54a84a77e9"
     );
 }

@@ -1,4 +1,4 @@
-use super::{Given, error, parse_with};
+use super::{FakeSource, error, parse_with};
 
 #[test]
 fn syntax_errors_read_as_nats_server_prints_them() {
@@ -131,17 +131,17 @@ fn a_file_that_ends_in_a_key_is_invalid() {
         ("foo", "1:3"),
         ("foo = \"", "1:7"),
     ];
-    for (text, place) in cases {
+    for (text, position) in cases {
         assert_eq!(
             error(text),
-            format!("config is invalid (a.conf:{place})"),
+            format!("config is invalid (a.conf:{position})"),
             "{text:?}"
         );
     }
 }
 
 #[test]
-fn values_without_a_meaning_are_refused() {
+fn out_of_range_integers_and_dates_are_refused() {
     assert_eq!(
         error("a = 99999999999999999999"),
         "integer '99999999999999999999' is out of the range"
@@ -165,8 +165,8 @@ fn unknown_variables_and_cycles_are_refused() {
         error("foo=$index"),
         "variable reference for 'index' on line 1 can not be found"
     );
-    let given = Given::variables(&[("A", "$B"), ("B", "$A"), ("C", "[1 2]")]);
-    let broken = |text| parse_with(text, &given).unwrap_err().to_string();
+    let source = FakeSource::variables(&[("A", "$B"), ("B", "$A"), ("C", "[1 2]")]);
+    let broken = |text| parse_with(text, &source).unwrap_err().to_string();
     assert_eq!(
         broken("x = $A"),
         "variable reference for 'A' on line 1 could not be parsed: variable reference for 'B' on line 1 could not \
@@ -181,12 +181,12 @@ fn unknown_variables_and_cycles_are_refused() {
 
 #[test]
 fn broken_includes_name_the_file() {
-    let given = Given::files(&[
+    let source = FakeSource::files(&[
         ("b.conf", "????"),
         ("c.conf", "x = \"\\q\""),
         ("d.conf", "include nope.conf"),
     ]);
-    let broken = |text| parse_with(text, &given).unwrap_err().to_string();
+    let broken = |text| parse_with(text, &source).unwrap_err().to_string();
     assert_eq!(
         broken("include b.conf"),
         "error parsing include file 'b.conf', config is invalid (b.conf:1:4)"

@@ -16,12 +16,12 @@ use crate::{Error, Map, Node, Source, Value, parse_bytes};
 
 /// In-memory files and environment variables.
 #[derive(Default)]
-struct Given {
+struct FakeSource {
     files: HashMap<&'static str, &'static str>,
     variables: HashMap<&'static str, &'static str>,
 }
 
-impl Given {
+impl FakeSource {
     fn files(files: &[(&'static str, &'static str)]) -> Self {
         Self {
             files: files.iter().copied().collect(),
@@ -37,7 +37,7 @@ impl Given {
     }
 }
 
-impl Source for Given {
+impl Source for FakeSource {
     fn read(&self, path: &Path) -> Result<Vec<u8>, String> {
         let text = path.to_str().and_then(|path| self.files.get(path));
         text.map(|text| text.as_bytes().to_vec())
@@ -49,16 +49,16 @@ impl Source for Given {
     }
 }
 
-fn parse_with(text: &str, given: &Given) -> Result<Map, Error> {
-    parse_bytes(text.as_bytes(), "a.conf", given)
+fn parse_with(text: &str, source: &FakeSource) -> Result<Map, Error> {
+    parse_bytes(text.as_bytes(), "a.conf", source)
 }
 
 fn parse(text: &str) -> Map {
-    parse_with(text, &Given::default()).unwrap_or_else(|error| panic!("{text:?}: {error}"))
+    parse_with(text, &FakeSource::default()).unwrap_or_else(|error| panic!("{text:?}: {error}"))
 }
 
 fn error(text: &str) -> String {
-    parse_with(text, &Given::default()).unwrap_err().to_string()
+    parse_with(text, &FakeSource::default()).unwrap_err().to_string()
 }
 
 /// Parses `text` and returns it as JSON, for compact assertions.

@@ -1,16 +1,16 @@
-use super::{Given, at, parse, parse_with};
+use super::{FakeSource, at, parse, parse_with};
 
 #[track_caller]
-fn check(text: &str, path: &[&str], place: &str) {
+fn check(text: &str, path: &[&str], position: &str) {
     assert_eq!(
         at(&parse(text), path).at.to_string(),
-        format!("a.conf:{place}"),
+        format!("a.conf:{position}"),
         "{path:?} in {text:?}"
     );
 }
 
 #[test]
-fn a_value_in_a_map_stands_where_its_key_does() {
+fn map_value_has_the_position_of_its_key() {
     check("foo = 1", &["foo"], "1:0");
     check(
         "\nfoo = {\n  ip = '127.0.0.1' # the IP\n  port= 4242\n}",
@@ -28,7 +28,7 @@ fn a_value_in_a_map_stands_where_its_key_does() {
 }
 
 #[test]
-fn a_value_in_an_array_has_a_place_of_its_own_and_a_map_its_end() {
+fn array_element_has_its_own_position_and_a_map_that_of_its_end() {
     check("foo = [1, 2, 3, 'bar']", &["foo", "3"], "1:17");
     check(
         "foo = [\n {user: a}\n {user: b,\n  pass: c}\n]",
@@ -43,17 +43,17 @@ fn a_value_in_an_array_has_a_place_of_its_own_and_a_map_its_end() {
 }
 
 #[test]
-fn variables_stand_where_they_are_used_and_includes_in_their_file() {
-    let given = Given::files(&[("inc/p.conf", "# passwords\nA: x\nB: y\n")]);
+fn variables_are_positioned_at_their_use_and_includes_in_their_file() {
+    let source = FakeSource::files(&[("inc/p.conf", "# passwords\nA: x\nB: y\n")]);
     let map = parse_with(
         "authorization {\n  include \"inc/p.conf\"\n  C: z\n  l = [$A]\n  u = $B\n}",
-        &given,
+        &source,
     )
     .unwrap();
-    let place = |path: &[&str]| at(&map, path).at.to_string();
-    assert_eq!(place(&["authorization", "A"]), "inc/p.conf:2:1");
-    assert_eq!(place(&["authorization", "B"]), "inc/p.conf:3:1");
-    assert_eq!(place(&["authorization", "C"]), "a.conf:3:3");
-    assert_eq!(place(&["authorization", "l", "0"]), "a.conf:4:9");
-    assert_eq!(place(&["authorization", "u"]), "a.conf:5:3");
+    let position = |path: &[&str]| at(&map, path).at.to_string();
+    assert_eq!(position(&["authorization", "A"]), "inc/p.conf:2:1");
+    assert_eq!(position(&["authorization", "B"]), "inc/p.conf:3:1");
+    assert_eq!(position(&["authorization", "C"]), "a.conf:3:3");
+    assert_eq!(position(&["authorization", "l", "0"]), "a.conf:4:9");
+    assert_eq!(position(&["authorization", "u"]), "a.conf:5:3");
 }

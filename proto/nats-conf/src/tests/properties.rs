@@ -1,13 +1,13 @@
 use proptest::prelude::*;
 
-use super::Given;
+use super::FakeSource;
 use crate::{Map, Value, parse_bytes};
 
 /// A generated document: the expected parse result.
 #[derive(Clone, Debug)]
 enum Doc {
     Text(String),
-    Switch(bool),
+    Bool(bool),
     Number(i64),
     List(Vec<Doc>),
     Map(Vec<(String, Doc)>),
@@ -20,7 +20,7 @@ fn key() -> impl Strategy<Value = String> {
 fn doc() -> impl Strategy<Value = Doc> {
     let leaf = prop_oneof![
         "[^']{0,12}".prop_map(Doc::Text),
-        any::<bool>().prop_map(Doc::Switch),
+        any::<bool>().prop_map(Doc::Bool),
         any::<i64>().prop_map(Doc::Number),
     ];
     leaf.prop_recursive(4, 32, 5, |inner| {
@@ -36,7 +36,7 @@ fn write(doc: &Doc, out: &mut String, separator: &str, end: &str) {
     match doc {
         // NUL ends the input, so a string cannot contain it.
         Doc::Text(text) => out.push_str(&format!("'{}'", text.replace('\0', ""))),
-        Doc::Switch(on) => out.push_str(if *on { "on" } else { "False" }),
+        Doc::Bool(on) => out.push_str(if *on { "on" } else { "False" }),
         Doc::Number(number) => out.push_str(&number.to_string()),
         Doc::List(docs) => {
             out.push('[');
@@ -62,7 +62,7 @@ fn write(doc: &Doc, out: &mut String, separator: &str, end: &str) {
 fn same(doc: &Doc, value: &Value) -> bool {
     match (doc, value) {
         (Doc::Text(text), Value::String(value)) => text.replace('\0', "") == *value,
-        (Doc::Switch(on), Value::Bool(value)) => on == value,
+        (Doc::Bool(on), Value::Bool(value)) => on == value,
         (Doc::Number(number), Value::Integer(value)) => number == value,
         (Doc::List(docs), Value::Array(nodes)) => {
             docs.len() == nodes.len() && docs.iter().zip(nodes).all(|(doc, node)| same(doc, &node.value))
@@ -94,7 +94,7 @@ proptest! {
             write(doc, &mut text, separator, end);
             text.push('\n');
         }
-        let map = parse_bytes(text.as_bytes(), "", &Given::default()).map_err(|error| {
+        let map = parse_bytes(text.as_bytes(), "", &FakeSource::default()).map_err(|error| {
             TestCaseError::fail(format!("{text:?}: {error}"))
         })?;
         prop_assert!(same_map(&entries, &map), "{text:?} gave {map:?}");
@@ -102,7 +102,7 @@ proptest! {
 
     #[test]
     fn any_bytes_end_in_a_map_or_an_error(text in prop::collection::vec(any::<u8>(), 0..200)) {
-        let _ = parse_bytes(&text, "", &Given::default());
+        let _ = parse_bytes(&text, "", &FakeSource::default());
     }
 
     #[test]
@@ -115,6 +115,6 @@ proptest! {
             0..40,
         ),
     ) {
-        let _ = parse_bytes(text.concat().as_bytes(), "", &Given::default());
+        let _ = parse_bytes(text.concat().as_bytes(), "", &FakeSource::default());
     }
 }

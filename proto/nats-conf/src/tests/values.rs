@@ -1,8 +1,8 @@
-use super::{Given, at, json, parse, parse_with};
+use super::{FakeSource, at, json, parse, parse_with};
 use crate::Value;
 
 #[test]
-fn separators_are_equal_colon_or_blank_and_ends_are_many() {
+fn all_key_separators_and_value_terminators_are_accepted() {
     assert_eq!(
         json("foo='1'; bar=2.2; baz=true; boo=22"),
         r#"{"bar":2.2,"baz":true,"boo":22,"foo":"1"}"#
@@ -27,7 +27,7 @@ fn separators_are_equal_colon_or_blank_and_ends_are_many() {
 }
 
 #[test]
-fn switches_are_words_in_any_case() {
+fn boolean_words_are_case_insensitive() {
     for on in ["true", "TRUE", "yes", "on", "On"] {
         assert_eq!(json(&format!("foo={on}")), r#"{"foo":true}"#);
     }
@@ -157,7 +157,7 @@ fn arrays_are_split_by_commas_or_lines() {
 }
 
 #[test]
-fn comments_stand_anywhere_between_values() {
+fn comments_may_appear_between_any_values() {
     let text = "# top\nfoo = { // map\n  ip = '127.0.0.1' # the IP\n  port= 4242 // the port\n}\n// end";
     assert_eq!(json(text), r#"{"foo":{"ip":"127.0.0.1","port":4242}}"#);
     assert_eq!(json("# nothing but this"), "{}");
@@ -203,14 +203,14 @@ fn variables_are_looked_up_in_the_open_blocks() {
 
 #[test]
 fn variables_come_from_the_environment_last() {
-    let given = Given::variables(&[
+    let source = FakeSource::variables(&[
         ("N", "22"),
         ("S", "3Gyz"),
         ("Q", "'3xyz'"),
         ("M", "{a: $N}"),
         ("V", "x"),
     ]);
-    let map = parse_with("n = $N\ns = $S\nq = $Q\nm = $M\nV = y\nv = $V", &given).unwrap();
+    let map = parse_with("n = $N\ns = $S\nq = $Q\nm = $M\nV = y\nv = $V", &source).unwrap();
     assert_eq!(
         map.canonical_json(),
         "{\"V\":\"y\",\"m\":{\"a\":22},\"n\":22,\"q\":\"3xyz\",\"s\":\"3Gyz\",\"v\":\"y\"}\n"
@@ -223,8 +223,8 @@ fn bcrypt_hashes_need_no_quotes() {
 }
 
 #[test]
-fn includes_are_merged_where_they_stand() {
-    let given = Given::files(&[
+fn includes_are_merged_into_the_enclosing_map() {
+    let source = FakeSource::files(&[
         ("./sub/users.conf", "PASS: $2a$10$x\ninclude 'more.conf'"),
         ("sub/users.conf", "PASS: $2a$10$x\ninclude 'more.conf'"),
         ("sub/more.conf", "timeout: 0.5"),
@@ -232,7 +232,7 @@ fn includes_are_merged_where_they_stand() {
     ]);
     let map = parse_with(
         "authorization {\n include ./sub/users.conf\n user: a, pass: $PASS }\ninclude \"/etc/x.conf\"",
-        &given,
+        &source,
     );
     assert_eq!(
         map.unwrap().canonical_json(),

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::mem::discriminant;
 
 use super::{Field, Name, Schema, Type, TypeId, split_name};
-use crate::budget::{At, Budget, Memo, Outcome, STEP, ensure, mismatch};
+use crate::budget::{At, Budget, Memo, Outcome, STEP_COST, ensure, mismatch};
 
 struct Comparison<'a> {
     reader: &'a Schema,
@@ -20,27 +20,29 @@ pub fn compare(reader: &Schema, writer: &Schema, budget: &Budget) -> Outcome {
         budget,
         memo: Memo::default(),
     }
-    .reads(reader.root, writer.root)
+    .can_read(reader.root, writer.root)
 }
 
 impl Comparison<'_> {
-    fn reads(&self, reader: TypeId, writer: TypeId) -> Outcome {
+    fn can_read(&self, reader: TypeId, writer: TypeId) -> Outcome {
         self.memo
             .compare((reader, writer), self.budget, || self.types(reader, writer))
     }
 
     fn types(&self, reader: TypeId, writer: TypeId) -> Outcome {
         match (&self.reader.types[reader], &self.writer.types[writer]) {
-            (_, Type::Union(branches)) => branches.iter().try_for_each(|branch| self.reads(reader, *branch)),
+            (_, Type::Union(branches)) => branches
+                .iter()
+                .try_for_each(|branch| self.can_read(reader, *branch)),
             (Type::Union(branches), written) => self.budget.any(
-                branches.iter().map(|branch| self.reads(*branch, writer)),
+                branches.iter().map(|branch| self.can_read(*branch, writer)),
                 &format!(
                     "MISSING_UNION_BRANCH: the reader's union cannot read {}",
                     written.name()
                 ),
             ),
-            (Type::Array(reader), Type::Array(writer)) => self.reads(*reader, *writer).at("items"),
-            (Type::Map(reader), Type::Map(writer)) => self.reads(*reader, *writer).at("values"),
+            (Type::Array(reader), Type::Array(writer)) => self.can_read(*reader, *writer).at("items"),
+            (Type::Map(reader), Type::Map(writer)) => self.can_read(*reader, *writer).at("values"),
             (Type::Fixed(name, size), Type::Fixed(written_name, written)) => {
                 self.names(name, written_name)?;
                 ensure(
@@ -61,7 +63,7 @@ impl Comparison<'_> {
                 },
             ) => {
                 self.names(name, written_name)?;
-                self.budget.spend(STEP * (symbols.len() + written.len()))?;
+                self.budget.spend(STEP_COST * (symbols.len() + written.len()))?;
                 let known: HashSet<_> = symbols.iter().collect();
                 written.iter().try_for_each(|symbol| {
                     ensure(
@@ -107,7 +109,7 @@ impl Comparison<'_> {
     }
 
     fn fields(&self, reader: &[Field], writer: &[Field]) -> Outcome {
-        self.budget.spend(STEP * (reader.len() + writer.len()))?;
+        self.budget.spend(STEP_COST * (reader.len() + writer.len()))?;
         let written: HashMap<_, _> = writer.iter().map(|field| (&field.name, field.type_id)).collect();
         reader.iter().try_for_each(|field| {
             self.spend_on(&field.aliases)?;
@@ -116,7 +118,7 @@ impl Comparison<'_> {
                 .chain(&field.aliases)
                 .find_map(|name| written.get(name))
             {
-                Some(written) => self.reads(field.type_id, *written),
+                Some(written) => self.can_read(field.type_id, *written),
                 None if field.default.is_some() => Ok(()),
                 None => Err(mismatch(
                     "READER_FIELD_MISSING_DEFAULT_VALUE: the writer lacks a field that has no default",
@@ -128,6 +130,6 @@ impl Comparison<'_> {
 
     fn spend_on(&self, aliases: &[String]) -> Outcome {
         self.budget
-            .spend(aliases.iter().map(|alias| STEP + alias.len()).sum())
+            .spend(aliases.iter().map(|alias| STEP_COST + alias.len()).sum())
     }
 }

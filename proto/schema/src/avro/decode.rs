@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::{Schema, Type, TypeId};
-use crate::budget::{At, Budget, MAX_DATA_DEPTH, OBJECT, Outcome, STEP, mismatch};
+use crate::budget::{At, Budget, MAX_DATA_DEPTH, OBJECT_COST, Outcome, STEP_COST, mismatch};
 use crate::wire::{take, take_size, take_zigzag};
 
 struct Decoder<'a> {
@@ -27,7 +27,7 @@ pub fn decode(schema: &Schema, data: &[u8], budget: &Budget) -> Outcome<Value> {
 impl<'a> Decoder<'a> {
     fn value(&mut self, id: TypeId, depth: usize) -> Outcome<Value> {
         self.budget.limit(depth <= MAX_DATA_DEPTH)?;
-        self.budget.spend(2 * STEP)?;
+        self.budget.spend(2 * STEP_COST)?;
         let (types, mut object) = (self.types, Map::new());
         Ok(match &types[id] {
             Type::Null => Value::Null,
@@ -86,7 +86,7 @@ impl<'a> Decoder<'a> {
 
     fn member(&mut self, object: &mut Map<String, Value>, key: &str, id: TypeId, depth: usize) -> Outcome {
         self.budget
-            .spend(key.len() + if object.is_empty() { OBJECT } else { STEP })?;
+            .spend(key.len() + if object.is_empty() { OBJECT_COST } else { STEP_COST })?;
         object.insert(key.to_owned(), self.value(id, depth + 1).at(key)?);
         Ok(())
     }

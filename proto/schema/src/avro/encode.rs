@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::{Field, Schema, Type, TypeId, split_name};
-use crate::budget::{At, Budget, Outcome, STEP, ensure, mismatch};
+use crate::budget::{At, Budget, Outcome, STEP_COST, ensure, mismatch};
 use crate::wire::put_zigzag;
 
 struct Encoder<'a> {
@@ -98,7 +98,7 @@ impl Encoder<'_> {
         }
         if used < object.len() {
             for key in object.keys() {
-                self.budget.spend(STEP + fields.len())?;
+                self.budget.spend(STEP_COST + fields.len())?;
                 ensure(fields.iter().any(|field| field.name == *key), "unknown field").at(key)?;
             }
         }
@@ -108,7 +108,7 @@ impl Encoder<'_> {
     /// Encodes a union value. Tries `{"type": value}` by full name, then by simple name, and then the bare value.
     fn union(&mut self, branches: &[TypeId], value: &Value) -> Outcome {
         let (types, budget, start) = (self.types, self.budget, self.out.len());
-        budget.spend(STEP * branches.len())?;
+        budget.spend(STEP_COST * branches.len())?;
         let wrapped = value
             .as_object()
             .filter(|object| object.len() == 1)

@@ -262,11 +262,11 @@ fn qualify(namespace: &str, simple: &str) -> String {
     }
 }
 
-fn unique<'a>(mut names: impl Iterator<Item = &'a str>, what: &str) -> Result<(), Error> {
+fn unique<'a>(mut names: impl Iterator<Item = &'a str>, noun: &str) -> Result<(), Error> {
     let mut seen = HashSet::new();
     names
         .find(|name| !seen.insert(*name))
-        .map_or(Ok(()), |name| Err(invalid(format!("duplicate {what} {name}"))))
+        .map_or(Ok(()), |name| Err(invalid(format!("duplicate {noun} {name}"))))
 }
 
 fn required<'a>(object: &'a Object, key: &str) -> Result<&'a Value, Error> {

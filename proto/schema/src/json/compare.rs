@@ -8,7 +8,7 @@ use super::{
     is_multiple,
 };
 use crate::Policy;
-use crate::budget::{At, Budget, Memo, Outcome, STEP, ensure, mismatch};
+use crate::budget::{At, Budget, Memo, Outcome, STEP_COST, ensure, mismatch};
 
 #[derive(Clone, Copy)]
 struct Comparison<'a> {
@@ -31,16 +31,16 @@ pub fn compare(reader: &Schema, writer: &Schema, policy: Policy, budget: &Budget
         budget,
         memo,
     }
-    .reads(reader.root, writer.root)
+    .can_read(reader.root, writer.root)
 }
 
 impl Comparison<'_> {
-    fn reads(&self, reader: NodeId, writer: NodeId) -> Outcome {
-        self.reads_as(reader, writer, ALL_TYPES)
+    fn can_read(&self, reader: NodeId, writer: NodeId) -> Outcome {
+        self.can_read_types(reader, writer, ALL_TYPES)
     }
 
     /// Like [`can_read`](Self::can_read), but considers only the writer's values of `types`.
-    fn reads_as(&self, reader: NodeId, writer: NodeId, types: Types) -> Outcome {
+    fn can_read_types(&self, reader: NodeId, writer: NodeId, types: Types) -> Outcome {
         self.memo
             .compare((reader, writer, types, self.is_reversed), self.budget, || {
                 self.nodes(reader, writer, types)
@@ -49,8 +49,8 @@ impl Comparison<'_> {
 
     fn nodes(&self, reader: NodeId, writer: NodeId, types: Types) -> Outcome {
         const NARROWED: &str = "SUM_TYPE_NARROWED: no alternative of the reader accepts the writer's values";
-        let by_reader = |reader: &NodeId| self.reads_as(*reader, writer, types);
-        let of_writer = |writer: &NodeId| self.reads_as(reader, *writer, types);
+        let by_reader = |reader: &NodeId| self.can_read_types(*reader, writer, types);
+        let of_writer = |writer: &NodeId| self.can_read_types(reader, *writer, types);
         match (&self.reader.nodes[reader], &self.writer.nodes[writer]) {
             (Node::Any, _) | (_, Node::Never) | (Node::Conditional(_), Node::Conditional(_)) => Ok(()),
             (_, Node::All(parts)) if parts.len() == 1 => of_writer(&parts[0]),
@@ -64,7 +64,7 @@ impl Comparison<'_> {
                 Node::Typed(typed) if types == ALL_TYPES => [NULL, BOOLEAN, NUMBER, STRING, ARRAY, MAP]
                     .into_iter()
                     .filter(|one| typed.intended_types & one != 0)
-                    .try_for_each(|one| self.reads_as(reader, writer, one)),
+                    .try_for_each(|one| self.can_read_types(reader, writer, one)),
                 _ => self.budget.any(branches.iter().map(by_reader), NARROWED),
             },
             (_, Node::All(parts) | Node::Siblings(parts)) => self.budget.any(
@@ -79,13 +79,13 @@ impl Comparison<'_> {
                     ..*self
                 };
                 ensure(
-                    reversed.reads(*writer, *reader).is_ok(),
+                    reversed.can_read(*writer, *reader).is_ok(),
                     "NOT_TYPE_EXTENDED: the reader excludes more",
                 )
                 .at("not")
             }
             (Node::Values(allowed), Node::Values(written)) => written.iter().try_for_each(|value| {
-                self.budget.spend(STEP + value.len())?;
+                self.budget.spend(STEP_COST + value.len())?;
                 ensure(
                     allowed.contains(value),
                     format_args!("ENUM_ARRAY_NARROWED: the reader lacks {value:.100}"),
@@ -156,14 +156,14 @@ impl Comparison<'_> {
             } else {
                 item(writer)
             };
-            self.reads(item(reader), written).at(index).at("items")?;
+            self.can_read(item(reader), written).at(index).at("items")?;
         }
-        self.reads(rest(reader), rest(writer)).at("items")
+        self.can_read(rest(reader), rest(writer)).at("items")
     }
 
     fn requirements(&self, reader: &Typed, writer: &Typed) -> Outcome {
         for name in &reader.required {
-            self.budget.spend(STEP + name.len())?;
+            self.budget.spend(STEP_COST + name.len())?;
             let is_present = writer.required.contains(name)
                 || reader.defaults.contains(name)
                 || !reader.properties.contains_key(name);
@@ -174,11 +174,11 @@ impl Comparison<'_> {
             .at(name)?;
         }
         for pair in &reader.dependent_required {
-            self.budget.spend(STEP + pair.0.len() + pair.1.len())?;
+            self.budget.spend(STEP_COST + pair.0.len() + pair.1.len())?;
             not_stricter(writer.dependent_required.contains(pair), "dependencies")?;
         }
         reader.dependent_schemas.iter().try_for_each(|(name, id)| {
-            self.reads(*id, writer.dependent_schemas.get(name).copied().unwrap_or(ANY))
+            self.can_read(*id, writer.dependent_schemas.get(name).copied().unwrap_or(ANY))
                 .at(name)
                 .at("dependencies")
         })
@@ -199,13 +199,13 @@ impl Comparison<'_> {
                     .map(|schemas| schemas.first().copied())
             };
             let outcome = match (find(reader)?, find(writer)?) {
-                (Some(read), Some(written)) => self.reads(read, written),
+                (Some(read), Some(written)) => self.can_read(read, written),
                 (Some(read), None) if is_strict => ensure(
-                    self.reads(read, rest(writer)).is_ok(),
+                    self.can_read(read, rest(writer)).is_ok(),
                     "PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL: the writer's additionalProperties allows other values",
                 ),
                 (None, Some(written)) if is_strict => ensure(
-                    self.reads(rest(reader), written).is_ok(),
+                    self.can_read(rest(reader), written).is_ok(),
                     "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL: the reader's additionalProperties rejects the value",
                 ),
                 _ => Ok(()),
@@ -214,7 +214,7 @@ impl Comparison<'_> {
         }
         let is_map = |schema: &Schema, typed| !matches!(schema.nodes[rest(typed)], Node::Any | Node::Never);
         if is_strict || (is_map(self.reader, reader) && is_map(self.writer, writer)) {
-            self.reads(rest(reader), rest(writer))
+            self.can_read(rest(reader), rest(writer))
                 .at("additionalProperties")?;
         }
         Ok(())

@@ -14,7 +14,7 @@ use serde_json::Value;
 pub use self::compare::compare;
 pub use self::parse::parse;
 use self::pattern::Pattern;
-use crate::budget::{Budget, OBJECT, Outcome, STEP, mismatch};
+use crate::budget::{Budget, OBJECT_COST, Outcome, STEP_COST, mismatch};
 
 /// An index into [`Schema::nodes`].
 type NodeId = usize;
@@ -171,8 +171,8 @@ pub fn encode(schema: &Schema, value: &Value, budget: &Budget, out: &mut Vec<u8>
 /// Parses JSON data. Like Confluent's deserializer, it does not validate against the schema.
 pub fn decode(body: &[u8], budget: &Budget) -> Outcome<Value> {
     let cost = |byte: &u8| match byte {
-        b'{' => OBJECT,
-        b'[' | b',' => 2 * STEP,
+        b'{' => OBJECT_COST,
+        b'[' | b',' => 2 * STEP_COST,
         _ => 1,
     };
     budget.spend(body.iter().map(cost).sum())?;

@@ -11,7 +11,7 @@ use super::{
     ALL_TYPES, ANY, ARRAY, Bound, MAP, NUMBER, Node, NodeId, Pattern, STRING, Schema, TYPE_NAMES, Typed,
     Types, canonical,
 };
-use crate::budget::{OBJECT, STEP};
+use crate::budget::{OBJECT_COST, STEP_COST};
 use crate::{Dependency, Error, invalid, parse_json};
 
 const MAX_MEMORY_BYTES: usize = 64 << 20;
@@ -48,7 +48,7 @@ pub fn parse(text: &str, dependencies: &[Dependency]) -> Result<Schema, Error> {
     parser.resolver.add("", &document)?;
     let root = parser.id(&document);
     while let Some((id, value)) = parser.pending.pop() {
-        parser.allocate(OBJECT)?;
+        parser.allocate(OBJECT_COST)?;
         parser.nodes[id] = parser.node(value)?;
     }
     let unsupported = parser.patterns.values().find(|pattern| !pattern.is_supported());
@@ -129,7 +129,7 @@ impl<'a> Parser<'a> {
             let texts = values
                 .iter()
                 .map(canonical)
-                .map(|text| self.allocate(2 * STEP + text.len()).map(|()| text));
+                .map(|text| self.allocate(2 * STEP_COST + text.len()).map(|()| text));
             parts.push(Node::Values(texts.collect::<Result<_, _>>()?));
         }
         parts.extend(self.typed(schema)?.map(|typed| Node::Typed(Box::new(typed))));
@@ -208,7 +208,7 @@ impl<'a> Parser<'a> {
             .chain(members("dependentSchemas")?)
         {
             if let Some(required) = strings(dependent) {
-                self.allocate(required.len() * (2 * STEP + name.len()))?;
+                self.allocate(required.len() * (2 * STEP_COST + name.len()))?;
                 typed
                     .dependent_required
                     .extend(required.into_iter().map(|other| (name.clone(), other)));

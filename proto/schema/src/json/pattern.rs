@@ -2,7 +2,7 @@
 
 use regex::{Regex, RegexBuilder};
 
-use crate::budget::{Budget, Outcome, STEP};
+use crate::budget::{Budget, Outcome, STEP_COST};
 
 const MAX_PATTERN_BYTES: usize = 4096;
 /// The regex engine does not report a program's size, so it is estimated as the first of these limits that suffices.
@@ -45,7 +45,7 @@ impl Pattern {
     }
 
     pub fn matches(&self, text: &str, budget: &Budget) -> Outcome<bool> {
-        budget.spend(STEP + text.len() * (self.size / 512))?;
+        budget.spend(STEP_COST + text.len() * (self.size / 512))?;
         Ok(self.regex.as_ref().is_some_and(|regex| regex.is_match(text)))
     }
 }

@@ -8,7 +8,7 @@ use super::{
     ARRAY, BOOLEAN, FRACTION, INTEGER, MAP, NULL, Node, NodeId, STRING, Schema, TYPE_NAMES, Typed, canonical,
     is_multiple,
 };
-use crate::budget::{At, Budget, Outcome, STEP, ensure, mismatch};
+use crate::budget::{At, Budget, Outcome, STEP_COST, ensure, mismatch};
 
 /// The positions of the items or properties that a subschema applied to.
 type Evaluated = BTreeSet<usize>;
@@ -31,7 +31,7 @@ impl Validator<'_> {
     fn check(&self, id: NodeId, value: &Value) -> Outcome<Evaluated> {
         let mut seen = Evaluated::new();
         self.budget.descend(|| self.node(id, value, &mut seen))?;
-        self.budget.spend(STEP * seen.len())?;
+        self.budget.spend(STEP_COST * seen.len())?;
         Ok(seen)
     }
 
@@ -93,7 +93,7 @@ impl Validator<'_> {
 
     fn canonical(&self, value: &Value) -> Outcome<String> {
         let text = canonical(value);
-        self.budget.spend(STEP + 8 * text.len()).map(|()| text)
+        self.budget.spend(STEP_COST + 8 * text.len()).map(|()| text)
     }
 
     fn typed(&self, typed: &Typed, value: &Value, seen: &mut Evaluated) -> Outcome {
@@ -134,9 +134,10 @@ impl Validator<'_> {
             (Value::Array(items), ..) => self.array(typed, items, seen),
             (Value::Object(object), ..) => {
                 self.budget.spend(
-                    STEP * (typed.required.len()
-                        + typed.dependent_required.len()
-                        + typed.dependent_schemas.len()),
+                    STEP_COST
+                        * (typed.required.len()
+                            + typed.dependent_required.len()
+                            + typed.dependent_schemas.len()),
                 )?;
                 for (_, id) in typed
                     .dependent_schemas
@@ -160,7 +161,7 @@ impl Validator<'_> {
     fn array(&self, typed: &Typed, items: &[Value], seen: &mut Evaluated) -> Outcome {
         let (mut distinct, mut contained) = (HashSet::new(), 0.0);
         for (index, item) in items.iter().enumerate() {
-            self.budget.spend(STEP)?;
+            self.budget.spend(STEP_COST)?;
             ensure(
                 !typed.unique_items || distinct.insert(self.canonical(item)?),
                 "duplicate item",
@@ -223,7 +224,7 @@ impl Validator<'_> {
 impl Typed {
     /// The schemas that `properties` and `patternProperties` give a property, in that order.
     pub(super) fn matching(&self, name: &str, budget: &Budget) -> Outcome<Vec<NodeId>> {
-        budget.spend(STEP + name.len())?;
+        budget.spend(STEP_COST + name.len())?;
         let mut schemas = Vec::from_iter(self.properties.get(name).copied());
         for (pattern, id) in &self.pattern_properties {
             schemas.extend(pattern.matches(name, budget)?.then_some(*id));

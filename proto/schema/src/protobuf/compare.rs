@@ -6,7 +6,7 @@ use prost_reflect::{Cardinality, FieldDescriptor, FileDescriptor, Kind, MessageD
 
 use super::messages;
 use super::print::oneof_index;
-use crate::budget::{At, Budget, Outcome, STEP, ensure, mismatch};
+use crate::budget::{At, Budget, Outcome, STEP_COST, ensure, mismatch};
 
 /// Pairs of a reader's and a writer's message that are yet to be compared.
 type Pending = Vec<(MessageDescriptor, MessageDescriptor)>;
@@ -27,9 +27,9 @@ pub fn compare(reader: &FileDescriptor, writer: &FileDescriptor, budget: &Budget
         ));
     }
     while let Some((read, written)) = pending.pop() {
-        budget.spend(STEP + read.full_name().len() + written.full_name().len())?;
+        budget.spend(STEP_COST + read.full_name().len() + written.full_name().len())?;
         if seen.insert((read.full_name().to_owned(), written.full_name().to_owned())) {
-            budget.spend(4 * STEP * (read.fields().len() + written.fields().len()))?;
+            budget.spend(4 * STEP_COST * (read.fields().len() + written.fields().len()))?;
             message(&read, &written, &mut pending).at(read.full_name())?;
         }
     }

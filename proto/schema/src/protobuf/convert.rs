@@ -9,7 +9,7 @@ use prost_reflect::{
 use serde_json::Value;
 
 use crate::MAX_NAME_BYTES;
-use crate::budget::{At, Budget, MAX_DATA_DEPTH, OBJECT, Outcome, STEP, ensure, mismatch};
+use crate::budget::{At, Budget, MAX_DATA_DEPTH, OBJECT_COST, Outcome, STEP_COST, ensure, mismatch};
 use crate::wire::{put_zigzag, take, take_size};
 
 pub fn encode(
@@ -82,9 +82,9 @@ fn measure(
     depth: usize,
 ) -> Outcome {
     budget.limit(depth < MAX_DATA_DEPTH)?;
-    budget.spend(OBJECT)?;
+    budget.spend(OBJECT_COST)?;
     while !data.is_empty() {
-        budget.spend(4 * STEP)?;
+        budget.spend(4 * STEP_COST)?;
         let (number, wire_type) = decode_key(data).map_err(mismatch)?;
         let kind = descriptor.and_then(|message| {
             let extension = || message.get_extension(number).map(|field| field.kind());
@@ -105,7 +105,7 @@ fn measure(
                     Some(Kind::Message(inner)) => measure(Some(inner), &mut content, budget, depth + 1)?,
                     None | Some(Kind::String | Kind::Bytes) => {}
                     Some(Kind::Enum(_)) => budget.spend(length * MAX_NAME_BYTES)?,
-                    Some(_) => budget.spend(length * 2 * STEP)?,
+                    Some(_) => budget.spend(length * 2 * STEP_COST)?,
                 }
             }
             _ => skip_field(wire_type, number, data, DecodeContext::default()).map_err(mismatch)?,
@@ -116,7 +116,11 @@ fn measure(
 
 /// Like [`measure`], for JSON.
 fn measure_json(value: &Value, budget: &Budget) -> Outcome {
-    budget.spend(if value.is_object() { OBJECT } else { 8 * STEP })?;
+    budget.spend(if value.is_object() {
+        OBJECT_COST
+    } else {
+        8 * STEP_COST
+    })?;
     let mut children = value
         .as_array()
         .into_iter()
@@ -130,7 +134,7 @@ fn measure_json(value: &Value, budget: &Budget) -> Outcome {
 fn inspect(message: &DynamicMessage, budget: &Budget, depth: usize) -> Outcome {
     let descriptor = message.descriptor();
     for field in descriptor.fields() {
-        budget.spend(3 * STEP + field.json_name().len())?;
+        budget.spend(3 * STEP_COST + field.json_name().len())?;
         ensure(
             field.cardinality() != Cardinality::Required || message.has_field(&field),
             "missing required field",

@@ -97,7 +97,7 @@ impl<'a> Linker<'a> {
 
     /// Builds a placeholder for an unknown import, which re-exports the dependencies before `importer`. Confluent's registry
     /// also finds types in a reference whose name differs from the import's.
-    fn stand_in(&self, importer: &str) -> Option<FileDescriptorProto> {
+    fn placeholder_import(&self, importer: &str) -> Option<FileDescriptorProto> {
         let names = self.dependencies.iter().map(|dependency| dependency.name.clone());
         let dependency: Vec<_> = names.take_while(|name| name != importer).collect();
         let public_dependency = (0..dependency.len() as i32).collect();
@@ -125,7 +125,7 @@ impl<'a> Linker<'a> {
                 None => DescriptorPool::global()
                     .get_file_by_name(name)
                     .map(|file| file.file_descriptor_proto().clone())
-                    .or_else(|| self.stand_in(importer))
+                    .or_else(|| self.placeholder_import(importer))
                     .ok_or_else(|| invalid(format!("import {name:?} is neither a reference nor built in")))?,
             };
             self.link(name, file, depth)?;

@@ -13,7 +13,7 @@ fn record(name: &str, fields: Value) -> Value {
 }
 
 #[test]
-fn redundant_notation_is_not_in_the_text() {
+fn canonical_text_omits_redundant_notation() {
     let inner = json!({"type": "fixed", "name": "F", "namespace": "a", "size": 1});
     let schema = record(
         "a.R",

@@ -9,7 +9,7 @@ fn parse(schema: &Value) -> Schema {
 }
 
 #[test]
-fn validation_names_the_fault() {
+fn validation_errors_name_the_reason_and_path() {
     let schema = Schema::parse(Format::Json, SAMPLES[1].1, &[]).unwrap();
     let valid = json!({"id": "1", "price": 0.3, "currency": "EUR", "tags": [1.0, 2], "next": {"id": "2"}});
     assert_eq!(schema.decode(&schema.encode(7, &valid).unwrap()), Ok(valid));
@@ -46,7 +46,7 @@ fn references_resolve_only_to_dependencies() {
 }
 
 #[test]
-fn content_models_decide_about_properties() {
+fn property_changes_depend_on_the_content_model() {
     let object = |properties, is_open: bool| {
         parse(&json!({"properties": properties, "additionalProperties": is_open}))
     };

@@ -58,7 +58,7 @@ fn message_indexes_survive_printing() {
 }
 
 #[test]
-fn compatibility_is_that_of_the_encoding() {
+fn compatibility_follows_the_wire_encoding() {
     let message = |body: &str| proto3(&format!("message A {{ {body} }}"));
     for (reader, writer, expected) in [
         ("uint64 b = 1; string c = 3;", "int32 a = 1; bool d = 2;", ""),

@@ -80,12 +80,12 @@ pub struct ContentHeader<'a> {
 }
 
 impl<'a> ContentHeader<'a> {
-    fn parse(payload: &'a [u8], of: MethodId) -> Result<Self, ProtocolError> {
+    fn parse(payload: &'a [u8], method_id: MethodId) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(payload);
         let class: u16 = reader.field()?;
         let weight: u16 = reader.field()?;
         let body_bytes = reader.field()?;
-        if class != of.class {
+        if class != method_id.class {
             return Err(unexpected("content header class does not match the method"));
         }
         if weight != 0 {
@@ -108,7 +108,7 @@ pub enum Expected {
     /// The content header for this method.
     Header(MethodId),
     Body {
-        of: MethodId,
+        method_id: MethodId,
         left_bytes: u64,
     },
 }
@@ -138,29 +138,43 @@ impl Expected {
                 }
                 Ok(Part::Method(method))
             }
-            (Self::Header(of), FrameKind::Header) => {
-                let header = ContentHeader::parse(frame.payload, of).map_err(|error| error.of(of))?;
-                *self = Self::after(of, header.body_bytes);
+            (Self::Header(method_id), FrameKind::Header) => {
+                let header = ContentHeader::parse(frame.payload, method_id)
+                    .map_err(|error| error.for_method(method_id))?;
+                *self = Self::after(method_id, header.body_bytes);
                 Ok(Part::Header(header))
             }
-            (Self::Body { of, left_bytes }, FrameKind::Body) => {
+            (
+                Self::Body {
+                    method_id,
+                    left_bytes,
+                },
+                FrameKind::Body,
+            ) => {
                 let len = frame.payload.len() as u64;
-                let left_bytes = left_bytes
-                    .checked_sub(len)
-                    .ok_or(ProtocolError::frame("body exceeds the size in the content header").of(of))?;
-                *self = Self::after(of, left_bytes);
+                let left_bytes = left_bytes.checked_sub(len).ok_or(
+                    ProtocolError::frame("body exceeds the size in the content header").for_method(method_id),
+                )?;
+                *self = Self::after(method_id, left_bytes);
                 Ok(Part::Body(frame.payload))
             }
             (Self::Method, _) => Err(unexpected("expected a method frame")),
-            (Self::Header(of), _) => Err(unexpected("expected a content header frame").of(of)),
-            (Self::Body { of, .. }, _) => Err(unexpected("expected a content body frame").of(of)),
+            (Self::Header(method_id), _) => {
+                Err(unexpected("expected a content header frame").for_method(method_id))
+            }
+            (Self::Body { method_id, .. }, _) => {
+                Err(unexpected("expected a content body frame").for_method(method_id))
+            }
         }
     }
 
-    fn after(of: MethodId, left_bytes: u64) -> Self {
+    fn after(method_id: MethodId, left_bytes: u64) -> Self {
         match left_bytes {
             0 => Self::Method,
-            _ => Self::Body { of, left_bytes },
+            _ => Self::Body {
+                method_id,
+                left_bytes,
+            },
         }
     }
 }

@@ -28,7 +28,7 @@ impl ProtocolError {
         Self::new(ReplyCode::FRAME_ERROR, what)
     }
 
-    pub(crate) const fn of(self, method: MethodId) -> Self {
+    pub(crate) const fn for_method(self, method: MethodId) -> Self {
         Self { method, ..self }
     }
 }

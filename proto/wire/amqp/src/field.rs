@@ -6,9 +6,9 @@ use crate::{ProtocolError, Table};
 
 type Result<T> = std::result::Result<T, ProtocolError>;
 
-pub const MAX_SHORT_BYTES: usize = u8::MAX as usize;
+pub const MAX_SHORT_STRING_BYTES: usize = u8::MAX as usize;
 
-const SHORT: ProtocolError = ProtocolError::frame("truncated frame");
+const TRUNCATED: ProtocolError = ProtocolError::frame("truncated frame");
 
 /// A short string that need not be UTF-8: `correlation-id` and similar fields often hold binary IDs.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -49,7 +49,7 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub(crate) fn bytes(&mut self, len: usize) -> Result<&'a [u8]> {
-        let (bytes, rest) = self.rest.split_at_checked(len).ok_or(SHORT)?;
+        let (bytes, rest) = self.rest.split_at_checked(len).ok_or(TRUNCATED)?;
         self.rest = rest;
         self.bits = 1;
         Ok(bytes)
@@ -57,7 +57,7 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
-        let (bytes, rest) = self.rest.split_first_chunk().ok_or(SHORT)?;
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or(TRUNCATED)?;
         self.rest = rest;
         self.bits = 1;
         Ok(*bytes)
@@ -159,7 +159,7 @@ impl<'a> Field<'a> for ShortBytes<'a> {
     /// Truncates to 255 bytes.
     #[inline]
     fn write(&self, writer: &mut Writer<'_>) {
-        let bytes = &self.0[..self.0.len().min(MAX_SHORT_BYTES)];
+        let bytes = &self.0[..self.0.len().min(MAX_SHORT_STRING_BYTES)];
         writer.bytes(&[bytes.len() as u8]);
         writer.bytes(bytes);
     }
@@ -175,7 +175,7 @@ impl<'a> Field<'a> for &'a str {
     /// Truncates to 255 bytes, at a character boundary.
     #[inline]
     fn write(&self, writer: &mut Writer<'_>) {
-        let mut end = self.len().min(MAX_SHORT_BYTES);
+        let mut end = self.len().min(MAX_SHORT_STRING_BYTES);
         while !self.is_char_boundary(end) {
             end -= 1;
         }

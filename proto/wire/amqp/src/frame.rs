@@ -30,14 +30,14 @@ pub enum Greeting {
 }
 
 pub fn greeting(data: &[u8]) -> Greeting {
-    let begun = &data[..data.len().min(PROTOCOL_HEADER.len())];
+    let prefix = &data[..data.len().min(PROTOCOL_HEADER.len())];
     if ![PROTOCOL_HEADER, PROTOCOL_HEADER_0_9]
         .iter()
-        .any(|header| header.starts_with(begun))
+        .any(|header| header.starts_with(prefix))
     {
         return Greeting::Other;
     }
-    match begun.len() == PROTOCOL_HEADER.len() {
+    match prefix.len() == PROTOCOL_HEADER.len() {
         true => Greeting::Amqp,
         false => Greeting::Incomplete,
     }
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn greetings() {
+    fn recognizes_protocol_headers() {
         for (data, expected) in [
             (&b""[..], Greeting::Incomplete),
             (b"AMQ", Greeting::Incomplete),
@@ -175,7 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_on_prefixes(
+        fn prefix_is_incomplete_or_gives_the_same_result(
             kind in prop::sample::select(&[1, 2, 3, 8, 9_u8][..]),
             len in 0..12_u8,
             payload in proptest::collection::vec(any::<u8>(), 0..12),

@@ -29,7 +29,7 @@ mod tests;
 
 pub use content::{ContentHeader, Expected, Part, Properties};
 pub use error::ProtocolError;
-pub use field::{MAX_SHORT_BYTES, ShortBytes};
+pub use field::{MAX_SHORT_STRING_BYTES, ShortBytes};
 pub use frame::{FRAME_OVERHEAD_BYTES, Frame, FrameKind, Greeting, PROTOCOL_HEADER, Parsed, greeting, parse};
 pub use method::*;
 pub use reply::{ReplyCode, Scope};

@@ -216,7 +216,7 @@ impl<'a> Method<'a> {
             method: reader.field()?,
         };
         let method = Self::read(id, &mut reader).and_then(|method| reader.end().map(|()| method));
-        method.map_err(|error| error.of(id))
+        method.map_err(|error| error.for_method(id))
     }
 
     pub(crate) fn write(&self, writer: &mut Writer<'_>) {

@@ -97,7 +97,7 @@ const OBSOLETE: [&str; 8] = [
 /// Generates a method payload; `field_strategy` generates each field from its name and type. Consecutive booleans share a byte.
 fn payload(
     (class, method, _, fields): &(u16, u16, &str, &[(&str, &str)]),
-    of: fn(&str, &str) -> Bytes,
+    field_strategy: fn(&str, &str) -> Bytes,
 ) -> Bytes {
     let mut parts = vec![Just([class.to_be_bytes(), method.to_be_bytes()].concat()).boxed()];
     for bits_or_field in fields.chunk_by(|(_, kind), (_, next)| (*kind, *next) == ("bool", "bool")) {
@@ -109,7 +109,7 @@ fn payload(
             });
             parts.push(any::<u8>().prop_map(move |byte| vec![byte & mask]).boxed());
         } else {
-            parts.push(of(name, &kind.replace(' ', "")));
+            parts.push(field_strategy(name, &kind.replace(' ', "")));
         }
     }
     parts.prop_map(|parts| parts.concat()).boxed()
@@ -117,7 +117,7 @@ fn payload(
 
 fn any_field(name: &str, kind: &str) -> Bytes {
     match kind {
-        _ if OBSOLETE.contains(&name) => no_field(name, kind),
+        _ if OBSOLETE.contains(&name) => zeroed_field(name, kind),
         "u8" => number(1),
         "u16" => number(2),
         "u32" => number(4),
@@ -130,7 +130,7 @@ fn any_field(name: &str, kind: &str) -> Bytes {
 }
 
 /// Generates zero bytes, which decode as 0, an empty string or an empty table.
-fn no_field(_: &str, kind: &str) -> Bytes {
+fn zeroed_field(_: &str, kind: &str) -> Bytes {
     number(match kind {
         "u8" | "&'astr" | "ShortBytes<'a>" => 1,
         "u16" => 2,
@@ -145,13 +145,13 @@ fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     [&[kind, 0, 7], &with_length(payload.to_vec())[..], encode::END].concat()
 }
 
-fn theirs(wire: &[u8]) -> AMQPFrame {
+fn oracle_parse(wire: &[u8]) -> AMQPFrame {
     let (rest, frame) = parse_frame(wire).unwrap();
     assert!(rest.is_empty());
     frame
 }
 
-fn written_by_them(frame: &AMQPFrame) -> Vec<u8> {
+fn oracle_encode(frame: &AMQPFrame) -> Vec<u8> {
     gen_frame(frame)(WriteContext::from(Vec::new()))
         .unwrap()
         .into_inner()
@@ -159,7 +159,7 @@ fn written_by_them(frame: &AMQPFrame) -> Vec<u8> {
 }
 
 /// Extracts the field names from the `Debug` output of a method whose strings are all empty.
-fn names(debug: &str) -> Vec<String> {
+fn field_names(debug: &str) -> Vec<String> {
     let words = debug
         .split([' ', '{', '('])
         .filter_map(|word| word.strip_suffix(':'));
@@ -173,12 +173,15 @@ fn names(debug: &str) -> Vec<String> {
 fn there_are_66_methods_and_their_fields_have_the_same_names() {
     let mut runner = TestRunner::deterministic();
     for spec in ALL {
-        let payload = payload(spec, no_field).new_tree(&mut runner).unwrap().current();
+        let payload = payload(spec, zeroed_field)
+            .new_tree(&mut runner)
+            .unwrap()
+            .current();
         let ours = Method::parse(&payload).unwrap();
-        let theirs = theirs(&frame(1, &payload));
+        let theirs = oracle_parse(&frame(1, &payload));
         assert_eq!(
-            names(&format!("{ours:?}")),
-            names(&format!("{theirs:?}")),
+            field_names(&format!("{ours:?}")),
+            field_names(&format!("{theirs:?}")),
             "{}",
             spec.2
         );
@@ -189,8 +192,8 @@ fn there_are_66_methods_and_their_fields_have_the_same_names() {
 
 #[test]
 fn properties_have_the_same_names() {
-    let ours = names(&format!("{:?}", crate::Properties::default()));
-    assert_eq!(ours, names(&format!("{:?}", BasicProperties::default())));
+    let ours = field_names(&format!("{:?}", crate::Properties::default()));
+    assert_eq!(ours, field_names(&format!("{:?}", BasicProperties::default())));
     assert_eq!(ours.len(), 13, "all but cluster_id");
 }
 
@@ -201,10 +204,10 @@ proptest! {
         let mut wire = Vec::new();
         encode::method(&mut wire, 7, ours);
         prop_assert_eq!(&wire, &frame(1, &payload));
-        let theirs = theirs(&wire);
+        let theirs = oracle_parse(&wire);
         // The oracle always writes a ticket of 1 in this method.
         if spec.2 != "access.request-ok" {
-            prop_assert_eq!(written_by_them(&theirs), wire, "{}", spec.2);
+            prop_assert_eq!(oracle_encode(&theirs), wire, "{}", spec.2);
         }
     }
 
@@ -226,7 +229,7 @@ proptest! {
     ) {
         let payload = [&[0, 60, 0, 0], &body_bytes.to_be_bytes()[..], &properties].concat();
         let wire = frame(2, &payload);
-        prop_assert_eq!(written_by_them(&theirs(&wire)), &wire[..]);
+        prop_assert_eq!(oracle_encode(&oracle_parse(&wire)), &wire[..]);
 
         let Ok(Parsed::Frame(parsed, _)) = parse(&wire, usize::MAX) else { panic!() };
         let publish = crate::MethodId { class: 60, method: 40 };

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_finds_its_code() {
+    fn from_u16_finds_every_code() {
         for value in 0..1000 {
             let expected = ALL.iter().copied().find(|&code| code as u16 == value);
             assert_eq!(ReplyCode::from_u16(value), expected);

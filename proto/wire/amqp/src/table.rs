@@ -57,7 +57,7 @@ impl<'a> Table<'a> {
     /// # Errors
     /// The fields are malformed or nested too deeply.
     pub fn new(raw: &'a [u8]) -> Result<Self> {
-        check(raw, true, 0)?;
+        validate(raw, true, 0)?;
         Ok(Self { raw })
     }
 
@@ -163,7 +163,7 @@ impl Value<'_> {
 }
 
 /// Validates all values recursively, so that later reads cannot fail.
-fn check(raw: &[u8], has_names: bool, depth: usize) -> Result<()> {
+fn validate(raw: &[u8], has_names: bool, depth: usize) -> Result<()> {
     if depth > MAX_DEPTH {
         return Err(ProtocolError::frame("tables and arrays are nested too deeply"));
     }
@@ -173,8 +173,8 @@ fn check(raw: &[u8], has_names: bool, depth: usize) -> Result<()> {
             reader.field::<ShortBytes<'_>>()?;
         }
         match reader.field()? {
-            Value::Table(Table { raw }) => check(raw, true, depth + 1)?,
-            Value::Array(Array { raw }) => check(raw, false, depth + 1)?,
+            Value::Table(Table { raw }) => validate(raw, true, depth + 1)?,
+            Value::Array(Array { raw }) => validate(raw, false, depth + 1)?,
             _ => {}
         }
     }

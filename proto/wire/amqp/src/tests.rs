@@ -24,7 +24,7 @@ fn bytes(text: &str) -> Vec<u8> {
     out
 }
 
-fn only(wire: &[u8]) -> Frame<'_> {
+fn single_frame(wire: &[u8]) -> Frame<'_> {
     match parse(wire, 1000) {
         Ok(Parsed::Frame(frame, len)) if len == wire.len() => frame,
         other => panic!("{wire:x?} is {other:?}"),
@@ -32,7 +32,7 @@ fn only(wire: &[u8]) -> Frame<'_> {
 }
 
 #[test]
-fn a_message_in_pieces() {
+fn message_split_across_body_frames() {
     let wires = [
         bytes("01 0001 0000000F 003C 0028 0000 01'x' 05'a.b.c' 01 CE"),
         bytes("02 0001 00000014 003C 0000 0000000000000005 9000 04'text' 02 CE"),
@@ -40,7 +40,9 @@ fn a_message_in_pieces() {
         bytes("03 0001 00000002 'lo' CE"),
     ];
     let mut expected = Expected::default();
-    let mut parts = wires.iter().map(|wire| expected.read(&only(wire)).unwrap());
+    let mut parts = wires
+        .iter()
+        .map(|wire| expected.read(&single_frame(wire)).unwrap());
     let Some(Part::Method(Method::BasicPublish(publish))) = parts.next() else {
         panic!()
     };
@@ -62,7 +64,7 @@ fn a_message_in_pieces() {
 }
 
 #[test]
-fn every_type_of_a_table_keeps_it() {
+fn table_values_keep_their_types() {
     let fields = "01'a' 't'01  01'b' 'b'FF  01'c' 'B'FF  01'd' 's'FFFF  01'e' 'u'FFFF  01'f' 'I'FFFFFFFF \
                   01'g' 'i'FFFFFFFF  01'h' 'l'FFFFFFFFFFFFFFFF  01'j' 'f'3F800000  01'k' 'd'3FF0000000000000 \
                   01'm' 'D'0200000007  01'n' 'T'0000000000000001  01'o' 'S'00000001'x'  01'p' 'x'00000001 00 \
@@ -107,23 +109,23 @@ fn every_type_of_a_table_keeps_it() {
     );
     let mut wire = Vec::new();
     encode::method(&mut wire, 1, unbind);
-    assert_eq!(only(&wire).payload, method);
+    assert_eq!(single_frame(&wire).payload, method);
 }
 
 #[test]
-fn long_integers_become_those_that_all_clients_know() {
+fn uppercase_long_tag_is_rewritten_as_lowercase() {
     let payload = bytes("0032 0032 0000 00 00 00 0000000B 01'a' 'L'FFFFFFFFFFFFFFFE");
     let method = Method::parse(&payload).unwrap();
     let mut wire = Vec::new();
     encode::method(&mut wire, 1, method);
     assert_eq!(
-        only(&wire).payload,
+        single_frame(&wire).payload,
         bytes("0032 0032 0000 00 00 00 0000000B 01'a' 'l'FFFFFFFFFFFFFFFE")
     );
 }
 
 #[test]
-fn tables_have_a_depth() {
+fn table_nesting_is_limited() {
     let nested = |depth| {
         let table = (0..depth).fold(Vec::new(), |inner: Vec<u8>, _| {
             [b"\x01aF", &(inner.len() as u32).to_be_bytes()[..], &inner].concat()
@@ -143,7 +145,7 @@ fn tables_have_a_depth() {
 }
 
 #[test]
-fn violations_of_methods() {
+fn malformed_methods_close_the_connection() {
     for (payload, code, id) in [
         ("003C", ReplyCode::FRAME_ERROR, (0, 0)),
         ("003C 0001", ReplyCode::NOT_IMPLEMENTED, (60, 1)),
@@ -182,7 +184,7 @@ fn violations_of_methods() {
 }
 
 #[test]
-fn violations_of_the_order() {
+fn out_of_order_and_malformed_content_frames_are_errors() {
     let publish = "003C 0028 0000 00 00 00";
     let header = "003C 0000 0000000000000002 0000";
     for (frames, code, method) in [
@@ -254,7 +256,7 @@ fn violations_of_the_order() {
 }
 
 #[test]
-fn a_violation_as_the_client_hears_it() {
+fn protocol_error_is_encoded_as_connection_close() {
     let error = Method::parse(&bytes("003C 0001")).unwrap_err();
     let mut wire = Vec::new();
     encode::close(&mut wire, &error);
@@ -264,23 +266,23 @@ fn a_violation_as_the_client_hears_it() {
         class_id: 60,
         method_id: 1,
     };
-    assert_eq!(Method::parse(only(&wire).payload), Ok(close.into()));
+    assert_eq!(Method::parse(single_frame(&wire).payload), Ok(close.into()));
 }
 
 #[test]
-fn short_strings_are_cut_between_characters() {
+fn short_strings_are_truncated_at_character_boundaries() {
     let long = "x".to_owned() + &"ö".repeat(200);
     let mut wire = Vec::new();
     encode::method(&mut wire, 0, ConnectionBlocked { reason: &long });
-    let blocked = Method::parse(only(&wire).payload);
+    let blocked = Method::parse(single_frame(&wire).payload);
     assert_eq!(blocked, Ok(ConnectionBlocked { reason: &long[..255] }.into()));
     encode::method(&mut wire, 0, ConnectionBlocked { reason: &long[1..] });
     assert!(wire.ends_with("ö\u{ce}".as_bytes()) || wire.ends_with(b"\xb6\xce"));
 }
 
 #[test]
-fn heart_beats() {
-    assert_eq!(only(encode::HEART_BEAT).kind, FrameKind::HeartBeat);
+fn heartbeat_frame_parses() {
+    assert_eq!(single_frame(encode::HEART_BEAT).kind, FrameKind::HeartBeat);
 }
 
 proptest! {

@@ -6,34 +6,39 @@ pub struct Api {
     pub key: i16,
     pub name: &'static str,
     /// The lowest version advertised to clients.
-    pub first: i16,
-    pub last: i16,
+    pub min_version: i16,
+    pub max_version: i16,
     /// The first version with the flexible encoding (compact lengths and tagged fields).
-    flexible: i16,
+    first_flexible_version: i16,
 }
 
 impl Api {
-    const fn new(key: i16, name: &'static str, (first, last): (i16, i16), flexible: i16) -> Self {
+    const fn new(
+        key: i16,
+        name: &'static str,
+        (min_version, max_version): (i16, i16),
+        flexible: i16,
+    ) -> Self {
         Self {
             key,
             name,
-            first,
-            last,
-            flexible,
+            min_version,
+            max_version,
+            first_flexible_version: flexible,
         }
     }
 
     /// Looks up a supported API by its key.
-    pub fn of(key: i16) -> Option<&'static Self> {
+    pub fn from_key(key: i16) -> Option<&'static Self> {
         APIS.iter().find(|api| api.key == key)
     }
 
-    pub fn has(&self, version: i16) -> bool {
-        (self.first..=self.last).contains(&version)
+    pub fn supports(&self, version: i16) -> bool {
+        (self.min_version..=self.max_version).contains(&version)
     }
 
     pub fn is_flexible(&self, version: i16) -> bool {
-        version >= self.flexible
+        version >= self.first_flexible_version
     }
 }
 

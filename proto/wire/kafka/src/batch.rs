@@ -13,11 +13,11 @@ pub const HEADER_BYTES: usize = 61;
 /// End of the length field, which counts the bytes after it.
 const LENGTH_END: usize = 12;
 /// Size of the header prefix that is rewritten when offsets are assigned: base offset, length and leader epoch.
-const PLACE_BYTES: usize = 16;
+const OFFSET_PREFIX_BYTES: usize = 16;
 const MAGIC_AT: usize = 16;
 const CHECKSUM_AT: usize = 17;
 /// The checksum covers everything from this position on.
-pub(crate) const COVERED_FROM: usize = 21;
+pub(crate) const CHECKSUMMED_FROM: usize = 21;
 pub(crate) const MAGIC: u8 = 2;
 
 pub(crate) const APPEND_TIME: i16 = 1 << 3;
@@ -57,8 +57,8 @@ impl<'a> Batch<'a> {
             return Err(InvalidBatch::Version(*magic as i8));
         }
         let length = usize::try_from(i32::from_be_bytes(field(bytes, 8))).map_err(|_| InvalidBatch::Short)?;
-        let whole = bytes.split_at_checked(LENGTH_END + length);
-        let (bytes, rest) = whole
+        let split = bytes.split_at_checked(LENGTH_END + length);
+        let (bytes, rest) = split
             .filter(|(batch, _)| batch.len() >= HEADER_BYTES)
             .ok_or(InvalidBatch::Short)?;
         Ok((Self { bytes }, rest))
@@ -70,7 +70,7 @@ impl<'a> Batch<'a> {
     /// The first check that fails.
     pub fn check(&self) -> Result<(), InvalidBatch> {
         let checksum = u32::from_be_bytes(self.field(CHECKSUM_AT));
-        if crc32c::crc32c(&self.bytes[COVERED_FROM..]) != checksum {
+        if crc32c::crc32c(&self.bytes[CHECKSUMMED_FROM..]) != checksum {
             return Err(InvalidBatch::Checksum);
         }
         let (count, last) = (self.count(), self.last_offset_delta());
@@ -78,7 +78,7 @@ impl<'a> Batch<'a> {
             return Err(InvalidBatch::Count { count, last });
         }
         self.compression()?
-            .is_well_framed(self.packed())
+            .is_well_framed(self.record_bytes())
             .then_some(())
             .ok_or(InvalidBatch::Framing)
     }
@@ -88,12 +88,13 @@ impl<'a> Batch<'a> {
     }
 
     /// The bytes after the header: the records, still compressed if the batch is.
-    pub fn packed(&self) -> &'a [u8] {
+    pub fn record_bytes(&self) -> &'a [u8] {
         &self.bytes[HEADER_BYTES..]
     }
 
     pub fn compression(&self) -> Result<Compression, InvalidBatch> {
-        Compression::of(self.attributes()).ok_or(InvalidBatch::Compression(self.attributes() & 7))
+        Compression::from_attributes(self.attributes())
+            .ok_or(InvalidBatch::Compression(self.attributes() & 7))
     }
 
     pub fn is_transactional(&self) -> bool {
@@ -149,8 +150,8 @@ impl<'a> Batch<'a> {
 
     /// Returns the header prefix with the given base offset and leader epoch. It replaces the same number of bytes at the start
     /// of the batch.
-    pub fn placed(&self, offset: i64, leader_epoch: i32) -> [u8; PLACE_BYTES] {
-        let mut start = [0; PLACE_BYTES];
+    pub fn prefix_with_offset(&self, offset: i64, leader_epoch: i32) -> [u8; OFFSET_PREFIX_BYTES] {
+        let mut start = [0; OFFSET_PREFIX_BYTES];
         start[..8].copy_from_slice(&offset.to_be_bytes());
         start[8..LENGTH_END].copy_from_slice(&self.bytes[8..LENGTH_END]);
         start[LENGTH_END..].copy_from_slice(&leader_epoch.to_be_bytes());
@@ -158,20 +159,20 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns a copy with the `LogAppendTime` timestamp type and the given append time.
-    pub fn appended_at(&self, timestamp_ms: i64) -> Vec<u8> {
-        self.stamped(self.attributes() | APPEND_TIME, timestamp_ms)
+    pub fn with_append_time(&self, timestamp_ms: i64) -> Vec<u8> {
+        self.with_timestamp_fields(self.attributes() | APPEND_TIME, timestamp_ms)
     }
 
     /// Returns a copy with the given maximum timestamp.
     pub fn with_max_timestamp(&self, timestamp_ms: i64) -> Vec<u8> {
-        self.stamped(self.attributes(), timestamp_ms)
+        self.with_timestamp_fields(self.attributes(), timestamp_ms)
     }
 
-    fn stamped(&self, attributes: i16, timestamp_ms: i64) -> Vec<u8> {
+    fn with_timestamp_fields(&self, attributes: i16, timestamp_ms: i64) -> Vec<u8> {
         let mut bytes = self.bytes.to_vec();
         bytes[21..23].copy_from_slice(&attributes.to_be_bytes());
         bytes[35..43].copy_from_slice(&timestamp_ms.to_be_bytes());
-        seal(&mut bytes);
+        write_checksum(&mut bytes);
         bytes
     }
 
@@ -192,9 +193,9 @@ impl<'a> Batch<'a> {
     }
 }
 
-pub(crate) fn seal(bytes: &mut [u8]) {
-    let checksum = crc32c::crc32c(&bytes[COVERED_FROM..]);
-    bytes[CHECKSUM_AT..COVERED_FROM].copy_from_slice(&checksum.to_be_bytes());
+pub(crate) fn write_checksum(bytes: &mut [u8]) {
+    let checksum = crc32c::crc32c(&bytes[CHECKSUMMED_FROM..]);
+    bytes[CHECKSUM_AT..CHECKSUMMED_FROM].copy_from_slice(&checksum.to_be_bytes());
 }
 
 /// Returns the `N` bytes at `at`, or zeros if they are out of range. `Batch::read` has already checked the length.

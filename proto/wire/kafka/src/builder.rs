@@ -3,12 +3,12 @@
 
 use std::io;
 
-use crate::batch::{APPEND_TIME, CONTROL, HEADER_BYTES, MAGIC, TRANSACTIONAL, seal};
+use crate::batch::{APPEND_TIME, CONTROL, HEADER_BYTES, MAGIC, TRANSACTIONAL, write_checksum};
 use crate::compression::Compression;
 
 /// The contents of a record to add to a batch.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry<'a> {
+pub struct RecordContents<'a> {
     pub timestamp_ms: i64,
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
@@ -47,7 +47,7 @@ impl BatchBuilder {
     pub fn marker(offset: i64) -> Self {
         let mut marker = Self::new(offset);
         marker.attributes = TRANSACTIONAL | CONTROL;
-        let commit = Entry {
+        let commit = RecordContents {
             timestamp_ms: 0,
             // The key is a version and the marker type; the value is a version and the coordinator epoch.
             key: Some(&[0, 0, 0, 1]),
@@ -59,7 +59,7 @@ impl BatchBuilder {
     }
 
     /// Appends a record. Offsets must increase.
-    pub fn push(&mut self, offset: i64, entry: &Entry<'_>) {
+    pub fn push(&mut self, offset: i64, entry: &RecordContents<'_>) {
         if self.count == 0 {
             self.first_timestamp_ms = entry.timestamp_ms;
         }
@@ -69,16 +69,16 @@ impl BatchBuilder {
         let record = &mut self.record;
         record.clear();
         record.push(0);
-        number(record, entry.timestamp_ms.wrapping_sub(self.first_timestamp_ms));
-        number(record, offset - self.base_offset);
-        part(record, entry.key);
-        part(record, entry.value);
-        number(record, entry.headers.len() as i64);
+        write_varint(record, entry.timestamp_ms.wrapping_sub(self.first_timestamp_ms));
+        write_varint(record, offset - self.base_offset);
+        write_nullable_bytes(record, entry.key);
+        write_nullable_bytes(record, entry.value);
+        write_varint(record, entry.headers.len() as i64);
         for (name, value) in entry.headers {
-            part(record, Some(name));
-            part(record, *value);
+            write_nullable_bytes(record, Some(name));
+            write_nullable_bytes(record, *value);
         }
-        number(&mut self.bytes, self.record.len() as i64);
+        write_varint(&mut self.bytes, self.record.len() as i64);
         self.bytes.extend_from_slice(&self.record);
     }
 
@@ -92,12 +92,12 @@ impl BatchBuilder {
     }
 
     /// Sets the batch's last offset, which may lie beyond its last record.
-    pub fn covers(&mut self, last_offset: i64) {
+    pub fn set_last_offset(&mut self, last_offset: i64) {
         self.last_offset = last_offset;
     }
 
     /// Sets the timestamp type to `LogAppendTime`.
-    pub fn has_append_time(&mut self) {
+    pub fn use_append_time(&mut self) {
         self.attributes |= APPEND_TIME;
     }
 
@@ -106,9 +106,9 @@ impl BatchBuilder {
     /// # Errors
     /// The compressor fails.
     pub fn finish_compressed(mut self, compression: Compression, level: Option<i32>) -> io::Result<Vec<u8>> {
-        let mut packed = vec![0; HEADER_BYTES];
-        compression.pack(&self.bytes[HEADER_BYTES..], level, &mut packed)?;
-        self.bytes = packed;
+        let mut compressed = vec![0; HEADER_BYTES];
+        compression.compress(&self.bytes[HEADER_BYTES..], level, &mut compressed)?;
+        self.bytes = compressed;
         self.attributes |= compression as i16;
         Ok(self.finish())
     }
@@ -135,13 +135,13 @@ impl BatchBuilder {
         header.extend_from_slice(&[255; 14]);
         header.extend_from_slice(&self.count.to_be_bytes());
         self.bytes[..HEADER_BYTES].copy_from_slice(&header);
-        seal(&mut self.bytes);
+        write_checksum(&mut self.bytes);
         self.bytes
     }
 }
 
 /// Appends a zigzag-encoded varint.
-fn number(out: &mut Vec<u8>, value: i64) {
+fn write_varint(out: &mut Vec<u8>, value: i64) {
     let mut value = ((value << 1) ^ (value >> 63)) as u64;
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -150,12 +150,12 @@ fn number(out: &mut Vec<u8>, value: i64) {
     out.push(value as u8);
 }
 
-fn part(out: &mut Vec<u8>, part: Option<&[u8]>) {
-    match part {
-        Some(part) => {
-            number(out, part.len() as i64);
-            out.extend_from_slice(part);
+fn write_nullable_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
+    match bytes {
+        Some(bytes) => {
+            write_varint(out, bytes.len() as i64);
+            out.extend_from_slice(bytes);
         }
-        None => number(out, -1),
+        None => write_varint(out, -1),
     }
 }

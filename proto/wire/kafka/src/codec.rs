@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// Maximum string length. It also applies to flexible versions, because a string from one client may be sent to another in an
 /// older version.
-const MAX_TEXT_BYTES: usize = i16::MAX as usize;
+const MAX_STRING_BYTES: usize = i16::MAX as usize;
 
 /// Maximum number of list items in one message, over all lists. One byte of input can decode to a 100-byte item.
 const MAX_ITEMS: usize = 1 << 17;
@@ -94,11 +94,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a nullable string.
-    pub fn text(&mut self) -> Result<Option<&'a str>, Malformed> {
+    pub fn string(&mut self) -> Result<Option<&'a str>, Malformed> {
         let Some(len) = self.length::<i16>()? else {
             return Ok(None);
         };
-        if len > MAX_TEXT_BYTES {
+        if len > MAX_STRING_BYTES {
             return Err(Malformed::Length);
         }
         let text = std::str::from_utf8(self.take(len)?);
@@ -176,18 +176,18 @@ impl Writer<'_> {
         }
     }
 
-    pub fn text(&mut self, text: Option<&str>) {
+    pub fn string(&mut self, text: Option<&str>) {
         self.length::<i16>(text.map(str::len));
         self.out.extend_from_slice(text.unwrap_or_default().as_bytes());
     }
 
     pub fn bytes(&mut self, bytes: Option<&[u8]>) {
-        self.bytes_of(bytes.map(<[u8]>::len));
+        self.bytes_length(bytes.map(<[u8]>::len));
         self.out.extend_from_slice(bytes.unwrap_or_default());
     }
 
     /// Writes only the length of a bytes field; the caller sends the contents separately.
-    pub fn bytes_of(&mut self, length: Option<usize>) {
+    pub fn bytes_length(&mut self, length: Option<usize>) {
         self.length::<i32>(length);
     }
 
@@ -196,7 +196,7 @@ impl Writer<'_> {
         items
             .unwrap_or_default()
             .iter()
-            .for_each(|of_list| item(self, of_list));
+            .for_each(|element| item(self, element));
     }
 
     /// Ends a structure: in flexible versions, writes an empty set of tagged fields.
@@ -252,21 +252,21 @@ impl Value for [u8; 16] {
 
 impl Value for String {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        reader.text()?.map(Self::from).ok_or(Malformed::Length)
+        reader.string()?.map(Self::from).ok_or(Malformed::Length)
     }
 
     fn write(&self, writer: &mut Writer<'_>) {
-        writer.text(Some(self));
+        writer.string(Some(self));
     }
 }
 
 impl Value for Option<String> {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(reader.text()?.map(String::from))
+        Ok(reader.string()?.map(String::from))
     }
 
     fn write(&self, writer: &mut Writer<'_>) {
-        writer.text(self.as_deref());
+        writer.string(self.as_deref());
     }
 }
 

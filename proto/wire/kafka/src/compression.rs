@@ -16,9 +16,9 @@ pub enum Compression {
 }
 
 /// Magic bytes of snappy-java's framing, a series of length-prefixed blocks. Other producers write a single raw block.
-const BLOCKS: &[u8] = b"\x82SNAPPY\0";
+const SNAPPY_JAVA_MAGIC: &[u8] = b"\x82SNAPPY\0";
 /// The magic bytes followed by two version numbers.
-const BLOCKS_HEADER_BYTES: usize = 16;
+const SNAPPY_JAVA_HEADER_BYTES: usize = 16;
 /// A block that decompresses to more than this is treated as corrupt. Producers write 32 KiB blocks, or one block for the whole
 /// batch.
 const MAX_BLOCK_BYTES: usize = 64 << 20;
@@ -26,7 +26,7 @@ const MAX_SNAPPY_RATIO: usize = 22;
 
 impl Compression {
     /// Returns the codec in a batch's attributes, or `None` if it is unknown.
-    pub(crate) fn of(attributes: i16) -> Option<Self> {
+    pub(crate) fn from_attributes(attributes: i16) -> Option<Self> {
         Some(match attributes & 7 {
             0 => Self::None,
             1 => Self::Gzip,
@@ -38,7 +38,7 @@ impl Compression {
     }
 
     /// Appends the compressed form of `plain`. Only gzip and zstd have levels; `None` selects the default.
-    pub(crate) fn pack(self, plain: &[u8], level: Option<i32>, out: &mut Vec<u8>) -> io::Result<()> {
+    pub(crate) fn compress(self, plain: &[u8], level: Option<i32>, out: &mut Vec<u8>) -> io::Result<()> {
         match self {
             Self::None => out.extend_from_slice(plain),
             Self::Gzip => {
@@ -48,7 +48,7 @@ impl Compression {
                 encoder.finish()?;
             }
             Self::Snappy => {
-                out.extend_from_slice(BLOCKS);
+                out.extend_from_slice(SNAPPY_JAVA_MAGIC);
                 out.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 1]);
                 let mut encoder = snap::raw::Encoder::new();
                 for block in plain.chunks(32 << 10) {
@@ -70,24 +70,24 @@ impl Compression {
     }
 
     /// Catches framing that our decoder tolerates and those of clients do not.
-    pub(crate) fn is_well_framed(self, packed: &[u8]) -> bool {
-        self != Self::Lz4 || after_lz4_frame(packed).is_some_and(<[u8]>::is_empty)
+    pub(crate) fn is_well_framed(self, compressed: &[u8]) -> bool {
+        self != Self::Lz4 || after_lz4_frame(compressed).is_some_and(<[u8]>::is_empty)
     }
 
-    pub(crate) fn unpack<'a>(self, packed: &'a [u8]) -> io::Result<Box<dyn Read + 'a>> {
+    pub(crate) fn decompress<'a>(self, compressed: &'a [u8]) -> io::Result<Box<dyn Read + 'a>> {
         Ok(match self {
-            Self::None => Box::new(packed),
-            Self::Gzip => Box::new(MultiGzDecoder::new(packed)),
-            Self::Snappy => Box::new(Snappy::new(packed)),
-            Self::Lz4 => Box::new(FrameDecoder::new(packed)),
-            Self::Zstd => Box::new(zstd::Decoder::with_buffer(packed)?),
+            Self::None => Box::new(compressed),
+            Self::Gzip => Box::new(MultiGzDecoder::new(compressed)),
+            Self::Snappy => Box::new(Snappy::new(compressed)),
+            Self::Lz4 => Box::new(FrameDecoder::new(compressed)),
+            Self::Zstd => Box::new(zstd::Decoder::with_buffer(compressed)?),
         })
     }
 }
 
 /// Returns the bytes after a complete LZ4 frame. `None` unless its blocks are independent, as the Java client requires.
-fn after_lz4_frame(packed: &[u8]) -> Option<&[u8]> {
-    let ([flags, _], rest) = packed
+fn after_lz4_frame(compressed: &[u8]) -> Option<&[u8]> {
+    let ([flags, _], rest) = compressed
         .strip_prefix(&[0x04, 0x22, 0x4d, 0x18])?
         .split_first_chunk()?;
     let field = |bit: u8, bytes: usize| usize::from(flags >> bit & 1) * bytes;
@@ -107,36 +107,37 @@ fn after_lz4_frame(packed: &[u8]) -> Option<&[u8]> {
 /// Decompresses Snappy, either raw or in snappy-java's framing.
 struct Snappy<'a> {
     rest: &'a [u8],
-    in_blocks: bool,
+    is_framed: bool,
     block: io::Cursor<Vec<u8>>,
 }
 
 impl<'a> Snappy<'a> {
-    fn new(packed: &'a [u8]) -> Self {
-        let in_blocks = packed.starts_with(BLOCKS) && packed.len() >= BLOCKS_HEADER_BYTES;
+    fn new(compressed: &'a [u8]) -> Self {
+        let is_framed =
+            compressed.starts_with(SNAPPY_JAVA_MAGIC) && compressed.len() >= SNAPPY_JAVA_HEADER_BYTES;
         Self {
-            rest: &packed[if in_blocks { BLOCKS_HEADER_BYTES } else { 0 }..],
-            in_blocks,
+            rest: &compressed[if is_framed { SNAPPY_JAVA_HEADER_BYTES } else { 0 }..],
+            is_framed,
             block: io::Cursor::default(),
         }
     }
 
     fn next_block(&mut self) -> io::Result<()> {
-        let damaged = || io::Error::from(io::ErrorKind::InvalidData);
-        let packed = match self.in_blocks {
+        let corrupt = || io::Error::from(io::ErrorKind::InvalidData);
+        let compressed = match self.is_framed {
             true => {
-                let (length, rest) = self.rest.split_first_chunk().ok_or_else(damaged)?;
+                let (length, rest) = self.rest.split_first_chunk().ok_or_else(corrupt)?;
                 let length = u32::from_be_bytes(*length) as usize;
-                let (block, rest) = rest.split_at_checked(length).ok_or_else(damaged)?;
+                let (block, rest) = rest.split_at_checked(length).ok_or_else(corrupt)?;
                 self.rest = rest;
                 block
             }
             false => std::mem::take(&mut self.rest),
         };
-        if snap::raw::decompress_len(packed)? > MAX_BLOCK_BYTES.min(MAX_SNAPPY_RATIO * packed.len()) {
-            return Err(damaged());
+        if snap::raw::decompress_len(compressed)? > MAX_BLOCK_BYTES.min(MAX_SNAPPY_RATIO * compressed.len()) {
+            return Err(corrupt());
         }
-        self.block = io::Cursor::new(snap::raw::Decoder::new().decompress_vec(packed)?);
+        self.block = io::Cursor::new(snap::raw::Decoder::new().decompress_vec(compressed)?);
         Ok(())
     }
 }

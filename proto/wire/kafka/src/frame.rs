@@ -39,7 +39,7 @@ impl<'a> Request<'a> {
         let mut reader = Reader::new(frame, 0, false);
         let (key, version) = (i16::read(&mut reader)?, i16::read(&mut reader)?);
         let correlation_id = i32::read(&mut reader)?;
-        let api = Api::of(key).filter(|api| api.has(version));
+        let api = Api::from_key(key).filter(|api| api.supports(version));
         let Some(api) = api else {
             return Ok(Self {
                 key,
@@ -50,7 +50,7 @@ impl<'a> Request<'a> {
             });
         };
         // The client ID uses the non-flexible encoding in all versions.
-        let client_id = reader.text()?;
+        let client_id = reader.string()?;
         let mut body = Reader::new(reader.rest(), version, api.is_flexible(version));
         body.end()?;
         Ok(Self {
@@ -64,14 +64,19 @@ impl<'a> Request<'a> {
 }
 
 /// Appends a response frame: length prefix, header, and the body written by `write`.
-pub fn answer(out: &mut Vec<u8>, api: (&Api, i16), correlation_id: i32, write: impl FnOnce(&mut Writer<'_>)) {
+pub fn write_response_frame(
+    out: &mut Vec<u8>,
+    api: (&Api, i16),
+    correlation_id: i32,
+    write: impl FnOnce(&mut Writer<'_>),
+) {
     let start = out.len();
-    write(&mut begin(out, api, correlation_id));
+    write(&mut begin_response(out, api, correlation_id));
     set_length(&mut out[start..], 0);
 }
 
 /// Appends a placeholder for the length prefix, and the response header.
-pub(crate) fn begin<'a>(
+pub(crate) fn begin_response<'a>(
     out: &'a mut Vec<u8>,
     (api, version): (&Api, i16),
     correlation_id: i32,
@@ -91,8 +96,8 @@ pub(crate) fn begin<'a>(
 }
 
 /// Fills in the length prefix of `frame`, counting `extra_bytes` that are sent after this buffer.
-pub(crate) fn set_length(frame: &mut [u8], more: usize) {
-    let length = (frame.len() - FRAME_LENGTH_BYTES + more) as i32;
+pub(crate) fn set_length(frame: &mut [u8], extra_bytes: usize) {
+    let length = (frame.len() - FRAME_LENGTH_BYTES + extra_bytes) as i32;
     frame[..FRAME_LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
 }
 
@@ -101,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_of_a_version_that_is_not_served_keeps_its_number() {
+    fn unsupported_version_keeps_its_correlation_id() {
         let frame = [0, 18, 0, 9, 0, 0, 0, 7, 0, 1, b'x'];
         let request = Request::read(&frame).unwrap();
         assert_eq!((request.key, request.version, request.correlation_id), (18, 9, 7));
@@ -110,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_not_negative() {
+    fn negative_frame_length_is_an_error() {
         assert_eq!(frame_bytes(&[0, 0, 0]), Ok(None));
         assert_eq!(frame_bytes(&[0, 0, 1, 2, 9]), Ok(Some(258)));
         assert_eq!(frame_bytes(&[255; 4]), Err(Malformed::Length));

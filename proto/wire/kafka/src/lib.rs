@@ -21,9 +21,9 @@ mod tests;
 
 pub use api::{APIS, Api};
 pub use batch::{Batch, HEADER_BYTES, InvalidBatch};
-pub use builder::{BatchBuilder, Entry};
+pub use builder::{BatchBuilder, RecordContents};
 pub use codec::{Malformed, Reader, Value, Writer};
 pub use compression::Compression;
 pub use error::ErrorCode;
-pub use frame::{FRAME_LENGTH_BYTES, Request, answer, frame_bytes};
-pub use records::{Header, InvalidRecords, Record, Records, Seen};
+pub use frame::{FRAME_LENGTH_BYTES, Request, frame_bytes, write_response_frame};
+pub use records::{Header, InvalidRecords, NextRecord, Record, Records};

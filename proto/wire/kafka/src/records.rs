@@ -8,12 +8,12 @@ use crate::codec::{Malformed, Reader};
 use crate::compression::Compression;
 
 /// Maximum decompressed size of a batch. Guards against decompression bombs.
-const MAX_UNPACKED_BYTES: u64 = 256 << 20;
+const MAX_DECOMPRESSED_BYTES: u64 = 256 << 20;
 
 /// Maximum headers per record; more than fit into an uncompressed batch of the default size.
 const MAX_HEADERS: i32 = 1 << 20;
 /// Bytes decompressed per step.
-const PIECE_BYTES: usize = 32 << 10;
+const DECOMPRESS_STEP_BYTES: usize = 32 << 10;
 const MAX_LENGTH_BYTES: usize = 5;
 
 /// An error that ends the decoding of a batch.
@@ -36,14 +36,14 @@ pub struct Records<'a> {
     at: usize,
     /// `None` if the batch is uncompressed or fully decompressed.
     decoder: Option<Take<Box<dyn Read + 'a>>>,
-    left: i32,
+    records_left: i32,
     bytes_left: usize,
     max_record_bytes: usize,
 }
 
 /// The next record of a batch, unless it was skipped.
 #[derive(Clone, Copy, Debug)]
-pub enum Seen<'r> {
+pub enum NextRecord<'r> {
     Record(Record<'r>),
     /// The record exceeded `max_record_bytes` and was skipped.
     TooLarge,
@@ -72,17 +72,21 @@ impl<'a> Records<'a> {
     /// The compression type is unknown, or its decoder cannot be created.
     pub fn new(batch: &Batch<'a>, max_record_bytes: usize) -> Result<Self, InvalidRecords> {
         let (buffer, decoder) = match batch.compression()? {
-            Compression::None => (batch.packed(), None),
+            Compression::None => (batch.record_bytes(), None),
             compression => (
                 &[][..],
-                Some(compression.unpack(batch.packed())?.take(MAX_UNPACKED_BYTES)),
+                Some(
+                    compression
+                        .decompress(batch.record_bytes())?
+                        .take(MAX_DECOMPRESSED_BYTES),
+                ),
             ),
         };
         Ok(Self {
             buffer: buffer.into(),
             at: 0,
             decoder,
-            left: batch.count(),
+            records_left: batch.count(),
             bytes_left: usize::MAX,
             max_record_bytes,
         })
@@ -90,7 +94,7 @@ impl<'a> Records<'a> {
 
     /// Fails with [`InvalidRecords::TooLarge`] at the record that takes the total above `max_bytes`.
     #[must_use]
-    pub fn limited(self, max_bytes: usize) -> Self {
+    pub fn with_max_bytes(self, max_bytes: usize) -> Self {
         Self {
             bytes_left: max_bytes,
             ..self
@@ -111,23 +115,23 @@ impl<'a> Records<'a> {
     /// # Errors
     /// The record cannot be decoded; later records are then unreadable too.
     #[allow(clippy::should_implement_trait, reason = "it lends what it has read")]
-    pub fn next(&mut self) -> Result<Option<Seen<'_>>, InvalidRecords> {
-        if self.left <= 0 {
+    pub fn next(&mut self) -> Result<Option<NextRecord<'_>>, InvalidRecords> {
+        if self.records_left <= 0 {
             return Ok(None);
         }
-        self.left -= 1;
+        self.records_left -= 1;
         let length = self.length()?;
         self.bytes_left = self
             .bytes_left
             .checked_sub(length)
             .ok_or(InvalidRecords::TooLarge)?;
         if length > self.max_record_bytes {
-            for skipped in (0..length).step_by(PIECE_BYTES) {
-                self.take(PIECE_BYTES.min(length - skipped))?;
+            for skipped in (0..length).step_by(DECOMPRESS_STEP_BYTES) {
+                self.take(DECOMPRESS_STEP_BYTES.min(length - skipped))?;
             }
-            return Ok(Some(Seen::TooLarge));
+            return Ok(Some(NextRecord::TooLarge));
         }
-        Ok(Some(Seen::Record(Record::read(self.take(length)?)?)))
+        Ok(Some(NextRecord::Record(Record::read(self.take(length)?)?)))
     }
 
     /// Checks that the batch ends after its last record.
@@ -144,7 +148,7 @@ impl<'a> Records<'a> {
     fn length(&mut self) -> Result<usize, InvalidRecords> {
         let bytes = self.peek(MAX_LENGTH_BYTES)?;
         let mut reader = Reader::new(bytes, 0, false);
-        let length = signed(reader.varint()?.into());
+        let length = zigzag_decode(reader.varint()?.into());
         let used = bytes.len() - reader.rest().len();
         self.at += used;
         usize::try_from(length).map_err(|_| Malformed::Length.into())
@@ -173,8 +177,8 @@ impl<'a> Records<'a> {
         };
         let buffer = self.buffer.to_mut();
         buffer.drain(..std::mem::take(&mut self.at));
-        buffer.reserve(PIECE_BYTES);
-        let wanted = PIECE_BYTES.max(length - buffer.len());
+        buffer.reserve(DECOMPRESS_STEP_BYTES);
+        let wanted = DECOMPRESS_STEP_BYTES.max(length - buffer.len());
         if decoder.take(wanted as u64).read_to_end(buffer)? < wanted {
             self.decoder = None;
         }
@@ -187,11 +191,11 @@ impl<'r> Record<'r> {
         let mut reader = Reader::new(bytes, 0, false);
         // Skip the unused attributes byte.
         reader.take(1)?;
-        let timestamp_delta_ms = number(&mut reader)?;
-        let offset_delta = number(&mut reader)?;
-        let key = part(&mut reader)?;
-        let value = part(&mut reader)?;
-        let count = i32::try_from(number(&mut reader)?).map_err(|_| Malformed::Length)?;
+        let timestamp_delta_ms = read_varint(&mut reader)?;
+        let offset_delta = read_varint(&mut reader)?;
+        let key = read_nullable_bytes(&mut reader)?;
+        let value = read_nullable_bytes(&mut reader)?;
+        let count = i32::try_from(read_varint(&mut reader)?).map_err(|_| Malformed::Length)?;
         if count > MAX_HEADERS {
             return Err(Malformed::Length);
         }
@@ -203,7 +207,7 @@ impl<'r> Record<'r> {
             headers: (count, reader),
         };
         for _ in 0..count {
-            header(&mut reader)?;
+            read_header(&mut reader)?;
         }
         match reader.rest().is_empty() && count >= 0 {
             true => Ok(record),
@@ -215,36 +219,36 @@ impl<'r> Record<'r> {
     pub fn headers(&self) -> impl Iterator<Item = Header<'r>> + use<'r> {
         let (count, mut reader) = self.headers;
         // `read` has validated the headers, so this cannot fail.
-        (0..count).map_while(move |_| header(&mut reader).ok())
+        (0..count).map_while(move |_| read_header(&mut reader).ok())
     }
 }
 
-fn header<'r>(reader: &mut Reader<'r>) -> Result<Header<'r>, Malformed> {
-    let name = part(reader)?.ok_or(Malformed::Length)?;
-    let value = part(reader)?;
+fn read_header<'r>(reader: &mut Reader<'r>) -> Result<Header<'r>, Malformed> {
+    let name = read_nullable_bytes(reader)?.ok_or(Malformed::Length)?;
+    let value = read_nullable_bytes(reader)?;
     Ok(Header { name, value })
 }
 
 /// Reads a zigzag-encoded varint.
-fn number(reader: &mut Reader<'_>) -> Result<i64, Malformed> {
+fn read_varint(reader: &mut Reader<'_>) -> Result<i64, Malformed> {
     let mut value = 0;
     for shift in (0..70).step_by(7) {
         let [byte] = reader.array()?;
         value |= u64::from(byte & 0x7f).checked_shl(shift).unwrap_or(0);
         if byte < 0x80 {
-            return Ok(signed(value));
+            return Ok(zigzag_decode(value));
         }
     }
     Err(Malformed::Length)
 }
 
-fn signed(value: u64) -> i64 {
+fn zigzag_decode(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
 /// Reads length-prefixed bytes; a length of -1 is null.
-fn part<'r>(reader: &mut Reader<'r>) -> Result<Option<&'r [u8]>, Malformed> {
-    match number(reader)? {
+fn read_nullable_bytes<'r>(reader: &mut Reader<'r>) -> Result<Option<&'r [u8]>, Malformed> {
+    match read_varint(reader)? {
         -1 => Ok(None),
         length => {
             let length = usize::try_from(length).map_err(|_| Malformed::Length)?;

@@ -99,9 +99,9 @@ pub(crate) enum Field<'a> {
 
 /// Bit set of the property IDs allowed in a packet type. User properties are always allowed.
 #[derive(Clone, Copy)]
-pub(crate) struct Allowed(u64);
+pub(crate) struct AllowedProperties(u64);
 
-impl Allowed {
+impl AllowedProperties {
     pub(crate) const fn new(ids: &[u8]) -> Self {
         let mut set = 1 << id::USER;
         let mut at = 0;
@@ -116,8 +116,8 @@ impl Allowed {
 /// Reads and validates a packet's length-prefixed properties, calling `on_property` for each.
 pub(crate) fn properties<'a>(
     reader: &mut Reader<'a>,
-    allowed: Allowed,
-    mut take: impl FnMut(Field<'a>) -> Result<(), ProtocolError>,
+    allowed: AllowedProperties,
+    mut on_property: impl FnMut(Field<'a>) -> Result<(), ProtocolError>,
 ) -> Result<Properties<'a>, ProtocolError> {
     let len = reader.var_int()?;
     let raw = reader.bytes(len as usize)?;
@@ -135,7 +135,7 @@ pub(crate) fn properties<'a>(
             return Err(ProtocolError::protocol("duplicate property"));
         }
         seen |= bit;
-        take(field)?;
+        on_property(field)?;
     }
     Ok(Properties { raw })
 }

@@ -4,7 +4,7 @@ use crate::ProtocolError;
 
 type Result<T> = std::result::Result<T, ProtocolError>;
 
-const SHORT: ProtocolError = ProtocolError::malformed("truncated packet");
+const TRUNCATED: ProtocolError = ProtocolError::malformed("truncated packet");
 
 /// Cursor over the unread part of a packet body.
 #[derive(Clone, Copy)]
@@ -30,14 +30,14 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub(crate) fn bytes(&mut self, len: usize) -> Result<&'a [u8]> {
-        let (bytes, rest) = self.rest.split_at_checked(len).ok_or(SHORT)?;
+        let (bytes, rest) = self.rest.split_at_checked(len).ok_or(TRUNCATED)?;
         self.rest = rest;
         Ok(bytes)
     }
 
     #[inline]
     fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
-        let (bytes, rest) = self.rest.split_first_chunk().ok_or(SHORT)?;
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or(TRUNCATED)?;
         self.rest = rest;
         Ok(*bytes)
     }
@@ -58,7 +58,7 @@ impl<'a> Reader<'a> {
 
     /// Reads a variable byte integer.
     pub(crate) fn var_int(&mut self) -> Result<u32> {
-        let (value, len) = var_int(self.rest)?.ok_or(SHORT)?;
+        let (value, len) = var_int(self.rest)?.ok_or(TRUNCATED)?;
         self.rest = &self.rest[len..];
         Ok(value)
     }
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_of_variable_length() {
+    fn variable_byte_integers() {
         for (bytes, expected) in [
             (&[0x00][..], Some((0, 1))),
             (&[0x7f, 9], Some((127, 1))),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn texts() {
+    fn strings_refuse_nul_and_invalid_utf8() {
         assert_eq!(text("a\u{feff}ö\u{1}".as_bytes()), Ok("a\u{feff}ö\u{1}"));
         assert!(text(b"a\0").is_err());
         assert!(text(b"\xed\xa0\x80").is_err(), "half a surrogate pair");

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_finds_its_code() {
+    fn from_u8_finds_every_code() {
         for value in 0..=u8::MAX {
             let expected = ALL.iter().copied().find(|&code| code as u8 == value);
             assert_eq!(ReasonCode::from_u8(value), expected);

@@ -285,7 +285,7 @@ fn acknowledgements() {
 }
 
 #[test]
-fn other_answers() {
+fn other_server_packets() {
     let pid = Pid::try_from(7).unwrap();
     let codes = [ReasonCode::GRANTED_QOS_2, ReasonCode::QUOTA_EXCEEDED];
     let theirs = vec![

@@ -29,7 +29,7 @@ pub struct Publish<'a> {
 
 /// Maximum ignored bytes per command: whitespace before the arguments, or anything after a verb such as `PING`. They do not
 /// count toward `max_control_line`.
-pub const MAX_SKIPPED: usize = 32 << 10;
+pub const MAX_IGNORED_BYTES: usize = 32 << 10;
 
 /// A client command. The slices borrow from the parsed buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,7 +196,7 @@ fn parse_any<'a>(buf: &'a [u8], limits: &Limits) -> Result<Parsed<'a>, ProtocolE
         return Ok(Parsed::Incomplete { total: buf.len() + 1 });
     };
     let needs_blank = match verb {
-        Verb::Bare(command) => return to_line_end(buf, len, command),
+        Verb::Bare(command) => return skip_to_line_end(buf, len, command),
         Verb::Spaced(_) => true,
         Verb::Json(_) => false,
     };
@@ -212,17 +212,17 @@ fn parse_any<'a>(buf: &'a [u8], limits: &Limits) -> Result<Parsed<'a>, ProtocolE
 
 /// Returns the verb at the start of `buf` and its length, or `None` if `buf` is still only a prefix of a verb.
 fn find_verb(buf: &[u8]) -> Result<Option<(Verb, usize)>, ProtocolError> {
-    let mut may_become = buf.is_empty();
+    let mut is_prefix = buf.is_empty();
     for (name, verb) in VERBS {
         let common = buf.len().min(name.len());
         if buf[..common].eq_ignore_ascii_case(&name[..common]) {
             if common == name.len() {
                 return Ok(Some((verb, common)));
             }
-            may_become = true;
+            is_prefix = true;
         }
     }
-    if may_become {
+    if is_prefix {
         Ok(None)
     } else {
         Err(ProtocolError::UnknownOperation)
@@ -230,9 +230,13 @@ fn find_verb(buf: &[u8]) -> Result<Option<(Verb, usize)>, ProtocolError> {
 }
 
 /// Skips to the next LF, which ends a command without arguments whatever precedes it.
-fn to_line_end<'a>(buf: &'a [u8], from: usize, command: Command<'a>) -> Result<Parsed<'a>, ProtocolError> {
+fn skip_to_line_end<'a>(
+    buf: &'a [u8],
+    from: usize,
+    command: Command<'a>,
+) -> Result<Parsed<'a>, ProtocolError> {
     let end = memchr::memchr(b'\n', &buf[from..]);
-    if end.unwrap_or(buf.len() - from) > MAX_SKIPPED {
+    if end.unwrap_or(buf.len() - from) > MAX_IGNORED_BYTES {
         return Err(ProtocolError::ControlLine);
     }
     Ok(match end {
@@ -253,7 +257,7 @@ fn arguments<'a>(
 ) -> Result<Option<(&'a [u8], usize)>, ProtocolError> {
     let rest = &buf[verb_len..];
     let blanks = rest.iter().take_while(|&&b| b == b' ' || b == b'\t').count();
-    if blanks > MAX_SKIPPED {
+    if blanks > MAX_IGNORED_BYTES {
         return Err(ProtocolError::ControlLine);
     }
     if rest.len() == blanks {
@@ -314,16 +318,16 @@ fn split<const N: usize>(args: &[u8], is_blank: fn(u8) -> bool) -> Option<([&[u8
     Some((parts, count))
 }
 
-fn publish_blank(byte: u8) -> bool {
+fn is_publish_separator(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t')
 }
 
-fn subscribe_blank(byte: u8) -> bool {
+fn is_subscribe_separator(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r' | b'\n')
 }
 
 fn subscribe(args: &[u8]) -> Result<Command<'_>, ProtocolError> {
-    match split::<3>(args, subscribe_blank) {
+    match split::<3>(args, is_subscribe_separator) {
         Some(([subject, sid, _], 2)) => Ok(Command::Subscribe {
             subject,
             queue: None,
@@ -339,7 +343,7 @@ fn subscribe(args: &[u8]) -> Result<Command<'_>, ProtocolError> {
 }
 
 fn unsubscribe(args: &[u8]) -> Result<Command<'_>, ProtocolError> {
-    match split::<2>(args, subscribe_blank) {
+    match split::<2>(args, is_subscribe_separator) {
         Some(([sid, _], 1)) => Ok(Command::Unsubscribe { sid, max: None }),
         Some(([sid, max], 2)) => Ok(Command::Unsubscribe {
             sid,
@@ -358,13 +362,13 @@ struct PublishArguments<'a> {
 }
 
 fn pub_arguments<'a>(args: &'a [u8], limits: &Limits) -> Result<PublishArguments<'a>, ProtocolError> {
-    let (subject, reply, size) = match split::<3>(args, publish_blank) {
+    let (subject, reply, size) = match split::<3>(args, is_publish_separator) {
         Some(([subject, size, _], 2)) => (subject, &b""[..], size),
         Some(([subject, reply, size], 3)) => (subject, reply, size),
         _ => return Err(bad_arguments("processPub", args)),
     };
     let size = parse_size(size).ok_or_else(|| bad_size("processPub", "Size", args))?;
-    within_payload(size, limits)?;
+    check_payload_size(size, limits)?;
     Ok(PublishArguments {
         subject,
         reply,
@@ -378,7 +382,7 @@ fn hpub_arguments<'a>(args: &'a [u8], limits: &Limits) -> Result<PublishArgument
     if !limits.headers {
         return Err(ProtocolError::HeadersNotSupported);
     }
-    let (subject, reply, header_len, size) = match split::<4>(args, publish_blank) {
+    let (subject, reply, header_len, size) = match split::<4>(args, is_publish_separator) {
         Some(([subject, header, size, _], 3)) => (subject, &b""[..], header, size),
         Some(([subject, reply, header, size], 4)) => (subject, reply, header, size),
         _ => return Err(bad_arguments(VERB, args)),
@@ -390,7 +394,7 @@ fn hpub_arguments<'a>(args: &'a [u8], limits: &Limits) -> Result<PublishArgument
             argument: lossy(args),
         });
     }
-    within_payload(size, limits)?;
+    check_payload_size(size, limits)?;
     Ok(PublishArguments {
         subject,
         reply,
@@ -399,7 +403,7 @@ fn hpub_arguments<'a>(args: &'a [u8], limits: &Limits) -> Result<PublishArgument
     })
 }
 
-fn within_payload(size: usize, limits: &Limits) -> Result<(), ProtocolError> {
+fn check_payload_size(size: usize, limits: &Limits) -> Result<(), ProtocolError> {
     if size > limits.max_payload {
         Err(ProtocolError::Payload { size })
     } else {
@@ -576,8 +580,8 @@ mod tests {
         );
         for (start, filler, count, rest) in [
             ("SUB ", b'a', 65, ""),
-            ("PING", b'x', MAX_SKIPPED + 1, "\n"),
-            ("SUB", b' ', MAX_SKIPPED + 1, "a 1\n"),
+            ("PING", b'x', MAX_IGNORED_BYTES + 1, "\n"),
+            ("SUB", b' ', MAX_IGNORED_BYTES + 1, "a 1\n"),
         ] {
             let long = [start.as_bytes(), &vec![filler; count], rest.as_bytes()].concat();
             assert_eq!(
@@ -618,7 +622,7 @@ mod tests {
         }
 
         #[test]
-        fn fast_and_slow_way_agree(
+        fn fast_and_slow_paths_agree(
             subject in "[a-z.*>]{1,12}", reply in proptest::option::of("[a-z.]{1,12}"),
             body in proptest::collection::vec(any::<u8>(), 0..300),
         ) {

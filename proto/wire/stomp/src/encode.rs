@@ -10,8 +10,8 @@
 //! | `destination`, `content-length`, headers, the empty line | [`message`] | yes |
 //! | the body, then [`END`] | | yes |
 
-use crate::escape::{Form, header};
-use crate::frame::is_of_frame;
+use crate::escape::{HeaderEncoding, header};
+use crate::frame::is_frame_header;
 use crate::{HeartBeat, Version};
 
 /// A heart-beat, sent on an otherwise idle connection.
@@ -24,11 +24,16 @@ pub const END: &[u8] = b"\0";
 pub fn connected(out: &mut Vec<u8>, version: Version, session: &str, server: &str, heart_beat: HeartBeat) {
     let HeartBeat { sends_ms, wants_ms } = heart_beat;
     out.extend_from_slice(b"CONNECTED\n");
-    header(out, Form::Plain, "version", version.name());
-    header(out, Form::Plain, "heart-beat", &format!("{sends_ms},{wants_ms}"));
+    header(out, HeaderEncoding::Plain, "version", version.name());
+    header(
+        out,
+        HeaderEncoding::Plain,
+        "heart-beat",
+        &format!("{sends_ms},{wants_ms}"),
+    );
     for (name, value) in [("session", session), ("server", server)] {
         if !value.is_empty() {
-            header(out, Form::Plain, name, value);
+            header(out, HeaderEncoding::Plain, name, value);
         }
     }
     out.extend_from_slice(b"\n\0");
@@ -37,7 +42,7 @@ pub fn connected(out: &mut Vec<u8>, version: Version, session: &str, server: &st
 /// Encodes the RECEIPT for a frame with a `receipt` header.
 pub fn receipt(out: &mut Vec<u8>, version: Version, id: &str) {
     out.extend_from_slice(b"RECEIPT\n");
-    header(out, Form::of(version), "receipt-id", id);
+    header(out, HeaderEncoding::for_version(version), "receipt-id", id);
     out.extend_from_slice(b"\n\0");
 }
 
@@ -50,31 +55,36 @@ pub fn error(
     receipt_id: Option<&str>,
     detail: &str,
 ) {
-    let form = version.map_or(Form::Plain, Form::of);
+    let form = version.map_or(HeaderEncoding::Plain, HeaderEncoding::for_version);
     out.extend_from_slice(b"ERROR\n");
     header(out, form, "message", message);
     if let Some(id) = receipt_id {
         header(out, form, "receipt-id", id);
     }
-    text(out, detail);
+    text_body(out, detail);
 }
 
 /// Encodes the ERROR for a CONNECT that accepts no supported version.
 pub fn unknown_version(out: &mut Vec<u8>) {
     let known = Version::ALL.map(Version::name);
     out.extend_from_slice(b"ERROR\n");
-    header(out, Form::Plain, "version", &known.join(","));
-    header(out, Form::Plain, "message", "unsupported protocol version");
-    text(
+    header(out, HeaderEncoding::Plain, "version", &known.join(","));
+    header(
+        out,
+        HeaderEncoding::Plain,
+        "message",
+        "unsupported protocol version",
+    );
+    text_body(
         out,
         &format!("Supported protocol versions are {}", known.join(" ")),
     );
 }
 
 /// Finishes a frame with a plain-text body.
-fn text(out: &mut Vec<u8>, body: &str) {
+fn text_body(out: &mut Vec<u8>, body: &str) {
     if !body.is_empty() {
-        header(out, Form::Plain, "content-type", "text/plain");
+        header(out, HeaderEncoding::Plain, "content-type", "text/plain");
     }
     content_length(out, body.len());
     out.push(b'\n');
@@ -83,7 +93,7 @@ fn text(out: &mut Vec<u8>, body: &str) {
 }
 
 fn content_length(out: &mut Vec<u8>, len: usize) {
-    header(out, Form::Plain, "content-length", &len.to_string());
+    header(out, HeaderEncoding::Plain, "content-length", &len.to_string());
 }
 
 /// The per-subscriber headers at the start of a MESSAGE.
@@ -99,7 +109,7 @@ pub struct Delivery<'a> {
 
 /// Encodes the per-subscriber start of a MESSAGE.
 pub fn delivery(out: &mut Vec<u8>, version: Version, delivery: &Delivery<'_>) {
-    let form = Form::of(version);
+    let form = HeaderEncoding::for_version(version);
     out.extend_from_slice(b"MESSAGE\n");
     if let Some(id) = delivery.subscription {
         header(out, form, "subscription", id);
@@ -119,11 +129,11 @@ pub fn message<'a>(
     headers: impl IntoIterator<Item = (&'a str, &'a str)>,
     body_len: usize,
 ) {
-    let form = Form::of(version);
+    let form = HeaderEncoding::for_version(version);
     header(out, form, "destination", destination);
     content_length(out, body_len);
     for (name, value) in headers {
-        if !is_of_frame(name) {
+        if !is_frame_header(name) {
             header(out, form, name, value);
         }
     }
@@ -141,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn answers() {
+    fn connected_and_receipt() {
         let heart_beat = HeartBeat {
             sends_ms: 10_000,
             wants_ms: 0,

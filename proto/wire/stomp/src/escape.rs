@@ -6,7 +6,7 @@ use crate::Version;
 
 /// The encoding of header names and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum HeaderEncoding {
     /// 1.0: no escaping; whitespace around a value is trimmed.
     Padded,
     /// CONNECT and CONNECTED in 1.1 and 1.2: no escaping.
@@ -15,8 +15,8 @@ pub(crate) enum Form {
     Escaped(Version),
 }
 
-impl Form {
-    pub(crate) fn of(version: Version) -> Self {
+impl HeaderEncoding {
+    pub(crate) fn for_version(version: Version) -> Self {
         match version {
             Version::V1_0 => Self::Padded,
             _ => Self::Escaped(version),
@@ -25,7 +25,7 @@ impl Form {
 }
 
 /// Whether every backslash starts an escape sequence that is valid in `version`.
-pub(crate) fn is_escaped_well(text: &[u8], version: Version) -> bool {
+pub(crate) fn has_valid_escapes(text: &[u8], version: Version) -> bool {
     let mut rest = text;
     while let Some(at) = memchr::memchr(b'\\', rest) {
         match (rest.get(at + 1), version) {
@@ -61,18 +61,18 @@ pub(crate) fn unescape(text: &str) -> Cow<'_, str> {
 
 /// Appends `name:value` and a line end. Writes nothing if the encoding cannot represent the header: many clients would read a
 /// NUL as the end of the frame, and an unescaped line break would start another header.
-pub(crate) fn header(out: &mut Vec<u8>, form: Form, name: &str, value: &str) {
+pub(crate) fn header(out: &mut Vec<u8>, encoding: HeaderEncoding, name: &str, value: &str) {
     let has = |text: &str, bytes: &[u8]| text.bytes().any(|byte| bytes.contains(&byte));
-    let is_lost = match form {
-        Form::Escaped(_) => has(name, b"\0") || has(value, b"\0"),
+    let is_unrepresentable = match encoding {
+        HeaderEncoding::Escaped(_) => has(name, b"\0") || has(value, b"\0"),
         _ => has(name, b"\0\n:") || has(value, b"\0\n"),
     };
-    if is_lost || name.is_empty() {
+    if is_unrepresentable || name.is_empty() {
         return;
     }
     for (text, end) in [(name, b':'), (value, b'\n')] {
-        match form {
-            Form::Escaped(version) => escape(out, text, version),
+        match encoding {
+            HeaderEncoding::Escaped(version) => escape(out, text, version),
             _ => out.extend_from_slice(text.as_bytes()),
         }
         out.push(end);
@@ -103,9 +103,9 @@ fn escape(out: &mut Vec<u8>, text: &str, version: Version) {
 mod tests {
     use super::*;
 
-    fn written(form: Form, name: &str, value: &str) -> String {
+    fn written(encoding: HeaderEncoding, name: &str, value: &str) -> String {
         let mut out = Vec::new();
-        header(&mut out, form, name, value);
+        header(&mut out, encoding, name, value);
         String::from_utf8(out).unwrap()
     }
 
@@ -118,27 +118,38 @@ mod tests {
             (r"a\", false, false),
             (r"\\\", false, false),
         ] {
-            assert_eq!(is_escaped_well(text.as_bytes(), Version::V1_1), in_1_1, "{text}");
-            assert_eq!(is_escaped_well(text.as_bytes(), Version::V1_2), in_1_2, "{text}");
+            assert_eq!(
+                has_valid_escapes(text.as_bytes(), Version::V1_1),
+                in_1_1,
+                "{text}"
+            );
+            assert_eq!(
+                has_valid_escapes(text.as_bytes(), Version::V1_2),
+                in_1_2,
+                "{text}"
+            );
         }
         assert_eq!(unescape(r"ö\\n\n\c\r."), "ö\\n\n:\r.");
     }
 
     #[test]
-    fn what_each_version_can_carry() {
-        let escaped = Form::Escaped(Version::V1_2);
+    fn unrepresentable_headers_are_omitted() {
+        let escaped = HeaderEncoding::Escaped(Version::V1_2);
         assert_eq!(written(escaped, "a:b", "c\r\n\\"), "a\\cb:c\\r\\n\\\\\n");
-        assert_eq!(written(Form::Escaped(Version::V1_1), "a", "c\rd"), "a:c\rd\n");
-        assert_eq!(written(Form::Padded, "a", "b:c\\n"), "a:b:c\\n\n");
-        for (form, name, value) in [
-            (Form::Padded, "a", "b\nforged:1"),
-            (Form::Padded, "a:b", "c"),
-            (Form::Plain, "a\nb", "c"),
+        assert_eq!(
+            written(HeaderEncoding::Escaped(Version::V1_1), "a", "c\rd"),
+            "a:c\rd\n"
+        );
+        assert_eq!(written(HeaderEncoding::Padded, "a", "b:c\\n"), "a:b:c\\n\n");
+        for (encoding, name, value) in [
+            (HeaderEncoding::Padded, "a", "b\nforged:1"),
+            (HeaderEncoding::Padded, "a:b", "c"),
+            (HeaderEncoding::Plain, "a\nb", "c"),
             (escaped, "a", "\0"),
             (escaped, "a\0", "b"),
             (escaped, "", "b"),
         ] {
-            assert_eq!(written(form, name, value), "", "{name:?} {value:?}");
+            assert_eq!(written(encoding, name, value), "", "{name:?} {value:?}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use crate::escape::{Form, unescape};
+use crate::escape::{HeaderEncoding, unescape};
 use crate::{HeartBeat, ProtocolError, Version};
 
 macro_rules! commands {
@@ -47,7 +47,7 @@ commands! {
 }
 
 impl Command {
-    pub(crate) fn opens(self) -> bool {
+    pub(crate) fn is_connect(self) -> bool {
         matches!(self, Self::Connect | Self::Stomp)
     }
 }
@@ -128,16 +128,16 @@ impl<'a> Frame<'a> {
     ///
     /// # Errors
     /// The header is missing.
-    pub fn acknowledged(&self) -> Result<Cow<'a, str>, ProtocolError> {
-        match self.headers.form {
-            Form::Escaped(Version::V1_2) => self.require("id"),
+    pub fn ack_id(&self) -> Result<Cow<'a, str>, ProtocolError> {
+        match self.headers.encoding {
+            HeaderEncoding::Escaped(Version::V1_2) => self.require("id"),
             _ => self.require("message-id"),
         }
     }
 
     /// The ID of the RECEIPT to send once the frame is processed. CONNECT never gets one.
     pub fn receipt(&self) -> Option<Cow<'a, str>> {
-        if self.command.opens() {
+        if self.command.is_connect() {
             return None;
         }
         self.headers.get("receipt")
@@ -145,12 +145,12 @@ impl<'a> Frame<'a> {
 
     /// The headers of a SEND that are forwarded with the message.
     pub fn message_headers(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> + use<'a> {
-        self.headers.iter().filter(|(name, _)| !is_of_frame(name))
+        self.headers.iter().filter(|(name, _)| !is_frame_header(name))
     }
 }
 
 /// Whether a header applies only to its frame, and is not forwarded with the message.
-pub(crate) fn is_of_frame(name: &str) -> bool {
+pub(crate) fn is_frame_header(name: &str) -> bool {
     const NAMES: [&str; 7] = [
         "destination",
         "content-length",
@@ -168,25 +168,24 @@ pub(crate) fn is_of_frame(name: &str) -> bool {
 pub struct Headers<'a> {
     /// The raw header lines, including their line ends.
     text: &'a str,
-    form: Form,
+    encoding: HeaderEncoding,
 }
 
 impl<'a> Headers<'a> {
     /// `version` is the connection's version, or `None` for a CONNECT.
     pub(crate) fn new(text: &'a str, version: Option<Version>) -> Self {
-        let form = version.map_or(Form::Plain, Form::of);
-        let mut headers = Self { text, form };
+        let encoding = version.map_or(HeaderEncoding::Plain, HeaderEncoding::for_version);
+        let mut headers = Self { text, encoding };
         if version.is_none() && headers.get("accept-version").is_none() {
-            headers.form = Form::Padded;
+            headers.encoding = HeaderEncoding::Padded;
         }
         headers
     }
 
     /// Returns the first value of the header `name`.
     pub fn get(&self, name: &str) -> Option<Cow<'a, str>> {
-        let is_wanted =
-            |written: &str| written == name || (written.contains('\\') && self.read(written) == name);
-        let (_, value) = self.lines().find(|(written, _)| is_wanted(written))?;
+        let is_wanted = |raw: &str| raw == name || (raw.contains('\\') && self.decode(raw) == name);
+        let (_, value) = self.lines().find(|(raw, _)| is_wanted(raw))?;
         Some(self.value(value))
     }
 
@@ -194,7 +193,7 @@ impl<'a> Headers<'a> {
     pub fn iter(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> + use<'a> {
         let headers = *self;
         self.lines()
-            .map(move |(name, value)| (headers.read(name), headers.value(value)))
+            .map(move |(name, value)| (headers.decode(name), headers.value(value)))
     }
 
     fn lines(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
@@ -203,17 +202,17 @@ impl<'a> Headers<'a> {
             .filter_map(|line| line.strip_suffix('\r').unwrap_or(line).split_once(':'))
     }
 
-    fn read(&self, written: &'a str) -> Cow<'a, str> {
-        match self.form {
-            Form::Escaped(_) => unescape(written),
-            _ => written.into(),
+    fn decode(&self, raw: &'a str) -> Cow<'a, str> {
+        match self.encoding {
+            HeaderEncoding::Escaped(_) => unescape(raw),
+            _ => raw.into(),
         }
     }
 
-    fn value(&self, written: &'a str) -> Cow<'a, str> {
-        match self.form {
-            Form::Padded => written.trim_matches([' ', '\t']).into(),
-            _ => self.read(written),
+    fn value(&self, raw: &'a str) -> Cow<'a, str> {
+        match self.encoding {
+            HeaderEncoding::Padded => raw.trim_matches([' ', '\t']).into(),
+            _ => self.decode(raw),
         }
     }
 }

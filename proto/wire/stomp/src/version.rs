@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn heart_beats_that_are_none() {
+    fn malformed_heart_beat_headers_are_refused() {
         for value in ["", "1000", "a,b", "-1,0", "1,2,3", "1,99999999999"] {
             assert!(HeartBeat::parse(value).is_err(), "{value:?}");
         }

@@ -9,21 +9,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_raft::{Group, Groups, MemberError, Members, Options, ProposeError, StartError};
-use mainstem_storage::{GroupId, Kept};
+use mainstem_storage::{Durability, GroupId};
 use mainstem_transport::{Network, Options as TransportOptions, Transport};
 use tokio::sync::watch;
 
-use crate::sim::ledger::Ledger;
+use crate::sim::list_machine::ListMachine;
 use crate::sim::net::Net;
-use crate::sim::{Disk, Remains};
+use crate::sim::{CrashImage, Disk};
 
 pub const GROUP: GroupId = GroupId(7);
 
 /// Generous timeout for operations that should succeed.
-pub const LONG: Duration = Duration::from_secs(60);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout of the rollback check at startup, since peers may be partitioned away.
-const ANSWER: Duration = Duration::from_secs(1);
+const ROLLBACK_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running node.
 pub struct Node {
@@ -32,7 +32,7 @@ pub struct Node {
     pub transport: Arc<Transport>,
     pub groups: Arc<Groups>,
     pub group: Arc<Group>,
-    pub ledger: Arc<Ledger>,
+    pub machine: Arc<ListMachine>,
     stop: watch::Sender<bool>,
 }
 
@@ -41,7 +41,7 @@ pub struct Cluster {
     pub nodes: BTreeMap<u64, Node>,
     addresses: BTreeMap<u64, SocketAddr>,
     voters: BTreeSet<u64>,
-    kept: Kept,
+    durability: Durability,
     options: Options,
     /// `None` uses real sockets and real time.
     simulated: Option<Simulated>,
@@ -52,7 +52,7 @@ pub struct Cluster {
 pub struct Simulated {
     pub net: Net,
     /// Duration of an fsync.
-    pub sync: Duration,
+    pub fsync_latency: Duration,
     /// Seed of all randomness.
     pub seed: u64,
 }
@@ -80,7 +80,7 @@ impl Cluster {
 
     /// Starts a cluster whose group is in memory only.
     pub async fn start_in_memory(voters: u64, others: u64) -> Cluster {
-        Cluster::start_kept(voters, others, Options::default(), Kept::Memory).await
+        Cluster::start_with_durability(voters, others, Options::default(), Durability::Memory).await
     }
 
     /// Sets the initial voters passed to nodes launched from now on.
@@ -89,15 +89,20 @@ impl Cluster {
     }
 
     pub async fn start_with(voters: u64, others: u64, options: Options) -> Cluster {
-        Cluster::start_kept(voters, others, options, Kept::Synced).await
+        Cluster::start_with_durability(voters, others, options, Durability::Synced).await
     }
 
-    async fn start_kept(voters: u64, others: u64, options: Options, kept: Kept) -> Cluster {
+    async fn start_with_durability(
+        voters: u64,
+        others: u64,
+        options: Options,
+        durability: Durability,
+    ) -> Cluster {
         let cluster = Cluster {
             nodes: BTreeMap::new(),
             addresses: (1..=voters + others).map(|id| (id, free_address())).collect(),
             voters: (1..=voters).collect(),
-            kept,
+            durability,
             options,
             simulated: None,
         };
@@ -110,7 +115,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             addresses: (1..=voters).map(|id| (id, address(id))).collect(),
             voters: (1..=voters).collect(),
-            kept: Kept::Synced,
+            durability: Durability::Synced,
             options,
             simulated: Some(simulated),
         };
@@ -119,7 +124,7 @@ impl Cluster {
 
     async fn started(mut self) -> Cluster {
         for id in self.addresses.keys().copied().collect::<Vec<_>>() {
-            let disk = self.disk(Remains::default());
+            let disk = self.disk(CrashImage::default());
             self.launch(id, disk).await;
         }
         self
@@ -127,7 +132,7 @@ impl Cluster {
 
     fn network(&self, id: u64) -> Option<Arc<dyn Network>> {
         let simulated = self.simulated.as_ref()?;
-        Some(Arc::new(simulated.net.of(self.addresses[&id])))
+        Some(Arc::new(simulated.net.for_node(self.addresses[&id])))
     }
 
     pub fn is_simulated(&self) -> bool {
@@ -140,10 +145,10 @@ impl Cluster {
         simulated.net.slow_down(self.addresses[&id], delay);
     }
 
-    fn disk(&self, remains: Remains) -> Disk {
+    fn disk(&self, image: CrashImage) -> Disk {
         match &self.simulated {
-            Some(simulated) => Disk::timed(remains, simulated.sync),
-            None => Disk::from(remains),
+            Some(simulated) => Disk::timed(image, simulated.fsync_latency),
+            None => Disk::from(image),
         }
     }
 
@@ -182,21 +187,21 @@ impl Cluster {
         let stop = self.listen(id, &transport).await;
         transport.set_peers(self.peers());
         let others = self.nodes.keys().copied().collect();
-        if let Err(error) = groups.look_back(&others, ANSWER).await {
+        if let Err(error) = groups.check_for_rollback(&others, ROLLBACK_CHECK_TIMEOUT).await {
             transport.set_peers(BTreeMap::new());
             stop.send(true).unwrap();
             return Err(error);
         }
-        let opening = groups.open(GROUP, self.kept).unwrap();
-        let ledger = Ledger::open(GROUP, &disk);
-        let group = opening.join(ledger.clone(), self.members()).await.unwrap();
+        let pending = groups.open(GROUP, self.durability).unwrap();
+        let machine = ListMachine::open(GROUP, &disk);
+        let group = pending.join(machine.clone(), self.members()).await.unwrap();
         let node = Node {
             id,
             disk,
             transport,
             groups,
             group,
-            ledger,
+            machine,
             stop,
         };
         self.nodes.insert(id, node);
@@ -222,10 +227,10 @@ impl Cluster {
     /// Crashes a node. Returns its disk, which keeps half of the unsynced writes.
     pub fn kill(&mut self, id: u64) -> Disk {
         let node = self.nodes.remove(&id).unwrap();
-        let remains = node.disk.crash((50, 50));
+        let image = node.disk.crash((50, 50));
         node.transport.set_peers(BTreeMap::new());
         node.stop.send(true).unwrap();
-        self.disk(remains)
+        self.disk(image)
     }
 
     /// Shuts a node down gracefully and returns its disk.
@@ -238,29 +243,31 @@ impl Cluster {
     }
 
     /// Removes a node's replica and reopens it empty, without restarting the node.
-    pub async fn begin_again(&mut self, id: u64) {
-        let (kept, members) = (self.kept, self.members());
+    pub async fn reopen_replica(&mut self, id: u64) {
+        let (durability, members) = (self.durability, self.members());
         let node = self.nodes.get_mut(&id).unwrap();
         node.group.shutdown().await;
-        node.groups.remove(GROUP, kept).await.unwrap();
-        let opening = node.groups.open(GROUP, kept).unwrap();
-        node.ledger = Ledger::open(GROUP, &node.disk);
-        node.group = opening.join(node.ledger.clone(), members).await.unwrap();
+        node.groups.remove(GROUP, durability).await.unwrap();
+        let pending = node.groups.open(GROUP, durability).unwrap();
+        node.machine = ListMachine::open(GROUP, &node.disk);
+        node.group = pending.join(node.machine.clone(), members).await.unwrap();
     }
 
     /// Partitions the nodes in `isolated` from all others, in both directions.
-    pub fn cut(&self, away: &[u64]) {
+    pub fn partition(&self, isolated: &[u64]) {
         for (id, node) in &self.nodes {
-            let is_away = away.contains(id);
-            let deaf_to = self.nodes.keys().copied();
-            let deaf_to = deaf_to.filter(|other| away.contains(other) != is_away).collect();
-            node.transport.set_deaf_to(deaf_to);
+            let is_isolated = isolated.contains(id);
+            let blocked = self.nodes.keys().copied();
+            let blocked = blocked
+                .filter(|other| isolated.contains(other) != is_isolated)
+                .collect();
+            node.transport.set_blocked_peers(blocked);
         }
     }
 
     pub fn heal(&self) {
         for node in self.nodes.values() {
-            node.transport.set_deaf_to(BTreeSet::new());
+            node.transport.set_blocked_peers(BTreeSet::new());
         }
         if let Some(simulated) = &self.simulated {
             simulated.net.heal();
@@ -277,7 +284,10 @@ impl Cluster {
             })
         });
         let leads = futures_util::future::select_all(roles);
-        tokio::time::timeout(LONG, leads).await.expect("no leader").0
+        tokio::time::timeout(TEST_TIMEOUT, leads)
+            .await
+            .expect("no leader")
+            .0
     }
 
     pub async fn leader(&self) -> u64 {
@@ -291,7 +301,10 @@ impl Cluster {
         loop {
             let leader = self.leader_of(among).await;
             let proposal = self.nodes[&leader].group.propose(encode(number));
-            match tokio::time::timeout(LONG, proposal).await.expect("no outcome") {
+            match tokio::time::timeout(TEST_TIMEOUT, proposal)
+                .await
+                .expect("no outcome")
+            {
                 Ok(_) => return true,
                 // The proposal had no effect, so retrying is safe.
                 Err(ProposeError::NotLeader) => tokio::time::sleep(Duration::from_millis(10)).await,
@@ -318,7 +331,7 @@ impl Cluster {
                 }
             }
         };
-        tokio::time::timeout(LONG, changed)
+        tokio::time::timeout(TEST_TIMEOUT, changed)
             .await
             .expect("nothing changed");
     }
@@ -343,7 +356,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        tokio::time::timeout(LONG, forgotten)
+        tokio::time::timeout(TEST_TIMEOUT, forgotten)
             .await
             .expect("it is not forgotten");
     }
@@ -370,13 +383,13 @@ impl Cluster {
 
     /// Waits until the leader reports no lag for the node.
     pub async fn caught_up(&self, among: &[u64], id: u64) {
-        let lacks_nothing = |other: &u64| self.nodes[other].group.lag().get(&id) == Some(&Some(0));
+        let has_no_lag = |other: &u64| self.nodes[other].group.lag().get(&id) == Some(&Some(0));
         let caught_up = async {
-            while !among.iter().any(lacks_nothing) {
+            while !among.iter().any(has_no_lag) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        tokio::time::timeout(LONG, caught_up)
+        tokio::time::timeout(TEST_TIMEOUT, caught_up)
             .await
             .expect("it lags behind");
     }
@@ -402,29 +415,31 @@ impl Cluster {
                 let now = node.group.metrics();
                 // The leader has applied its whole log, so an entry that is not in it can never commit.
                 if is_confirmed && node.group.is_leader() && now.applied == now.last_index {
-                    return node.ledger.numbers().contains(&number);
+                    return node.machine.numbers().contains(&number);
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(LONG, found).await.expect("no outcome")
+        tokio::time::timeout(TEST_TIMEOUT, found)
+            .await
+            .expect("no outcome")
     }
 
     /// Waits until all nodes have applied the same complete log, since abandoned proposals may still take effect.
-    pub async fn at_rest(&self) {
-        let is_at_rest = || {
+    pub async fn wait_idle(&self) {
+        let is_idle = || {
             let mut all = self.nodes.values().map(|node| node.group.metrics());
             let first = all.next().unwrap();
             first.applied == first.last_index
                 && all.all(|other| (other.applied, other.last_index) == (first.applied, first.last_index))
         };
-        let rests = async {
-            while !is_at_rest() {
+        let idle = async {
+            while !is_idle() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 self.leader().await;
             }
         };
-        if tokio::time::timeout(LONG, rests).await.is_err() {
+        if tokio::time::timeout(TEST_TIMEOUT, idle).await.is_err() {
             let state = |(id, node): (&u64, &Node)| {
                 let group = &node.group;
                 let role = *group.role().borrow();
@@ -442,15 +457,17 @@ impl Cluster {
 
     /// Waits until all running replicas have applied every acknowledged entry, asserts that they are equal, and returns their
     /// numbers.
-    pub async fn settled(&self) -> Vec<u64> {
+    pub async fn converged(&self) -> Vec<u64> {
         for node in self.nodes.values() {
             // On a busy machine an election may take more than one attempt.
             let sees_all = async { while node.group.read_barrier().await.is_err() {} };
-            tokio::time::timeout(LONG, sees_all).await.expect("no barrier");
+            tokio::time::timeout(TEST_TIMEOUT, sees_all)
+                .await
+                .expect("no barrier");
         }
-        let mut ledgers = self.nodes.values().map(|node| node.ledger.numbers());
-        let first = ledgers.next().unwrap();
-        for other in ledgers {
+        let mut machines = self.nodes.values().map(|node| node.machine.numbers());
+        let first = machines.next().unwrap();
+        for other in machines {
             assert_eq!(first, other);
         }
         first

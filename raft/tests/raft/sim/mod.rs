@@ -1,7 +1,7 @@
 //! A simulated log and state store that can crash after any step.
 #![allow(dead_code)] // each test module uses only some of these helpers
 
-pub mod ledger;
+pub mod list_machine;
 pub mod net;
 mod rows;
 
@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam::channel::{self, Sender};
-use mainstem_storage::log::{Cleaned, Done};
+use mainstem_storage::log::{CleanStats, Completion};
 use mainstem_storage::state::Op as RowOp;
 use mainstem_storage::{
-    Batch, Bounds, Entry, GroupId, Kept, LiveEntries, LogStore, Note, Pin, Pins, StorageError,
+    Batch, Bounds, Durability, Entry, GroupId, LiveEntries, LogStore, Note, Pin, Pins, StorageError,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
@@ -34,7 +34,7 @@ enum Op {
 
 #[derive(Default)]
 struct Log {
-    kept: Option<Kept>,
+    durability: Option<Durability>,
     first: u64,
     entries: BTreeMap<u64, Bytes>,
     notes: BTreeMap<Note, Bytes>,
@@ -44,7 +44,7 @@ struct Log {
 
 /// The simulated disk's contents, pending writes and injected faults.
 #[derive(Default)]
-struct World {
+struct DiskState {
     logs: BTreeMap<GroupId, Log>,
     rows: BTreeMap<Vec<u8>, Bytes>,
     /// Unsynced log operations and row batches. A crash keeps a prefix of each list.
@@ -54,57 +54,57 @@ struct World {
     durable_batches: Vec<Batch>,
     steps: u64,
     crash_at: Option<u64>,
-    crash_behind: Option<Note>,
+    crash_after_note: Option<Note>,
     crashed: bool,
     /// Callbacks of operations pending on a crashed disk. They are held until [`Disk::crash`] drops them.
-    unanswered: Option<Vec<Done>>,
+    parked: Option<Vec<Completion>>,
     full: Option<StorageError>,
     damaged: Option<u64>,
     pins: BTreeMap<GroupId, Pins>,
     /// Indexes of the entries restored from snapshots.
     restored: Vec<u64>,
     /// Duration of an fsync, on tokio's clock.
-    sync: Duration,
+    fsync_latency: Duration,
 }
 
 /// The number of operations to make durable, and the callback to run afterwards.
-type Waiting = (usize, Done);
+type SyncRequest = (usize, Completion);
 
 /// The background worker that makes operations durable.
 #[derive(Clone)]
 enum Writer {
     /// Syncs immediately.
-    Thread(Sender<Waiting>),
+    Thread(Sender<SyncRequest>),
     /// Syncs after a delay on tokio's clock.
-    Task(mpsc::Sender<Waiting>),
+    Task(mpsc::Sender<SyncRequest>),
 }
 
 /// A node's storage, in memory.
 #[derive(Clone)]
 pub struct Disk {
-    world: Arc<Mutex<World>>,
+    state: Arc<Mutex<DiskState>>,
     writer: Writer,
 }
 
 /// The writes that survived a crash.
 #[derive(Clone, Default)]
-pub struct Remains {
+pub struct CrashImage {
     ops: Vec<Op>,
     batches: Vec<Batch>,
 }
 
-impl World {
-    fn of(remains: Remains) -> Arc<Mutex<World>> {
-        let mut world = World::default();
-        remains.ops.iter().for_each(|op| world.apply(op));
-        remains.batches.iter().for_each(|batch| world.write(batch));
-        for log in world.logs.values_mut() {
+impl DiskState {
+    fn from_image(image: CrashImage) -> Arc<Mutex<DiskState>> {
+        let mut state = DiskState::default();
+        image.ops.iter().for_each(|op| state.apply(op));
+        image.batches.iter().for_each(|batch| state.write(batch));
+        for log in state.logs.values_mut() {
             log.durable = log.next;
         }
-        world.durable_ops = remains.ops;
-        world.durable_batches = remains.batches;
-        world.unanswered = Some(Vec::new());
-        Arc::new(Mutex::new(world))
+        state.durable_ops = image.ops;
+        state.durable_batches = image.batches;
+        state.parked = Some(Vec::new());
+        Arc::new(Mutex::new(state))
     }
 
     /// Counts one disk step. Returns `false` if the disk has crashed.
@@ -178,47 +178,47 @@ impl World {
 
 impl Disk {
     pub fn new() -> Disk {
-        Disk::from(Remains::default())
+        Disk::from(CrashImage::default())
     }
 
     /// Creates a disk from a crash image.
-    pub fn from(remains: Remains) -> Disk {
-        let world = World::of(remains);
+    pub fn from(image: CrashImage) -> Disk {
+        let state = DiskState::from_image(image);
         let (writer, queue) = channel::bounded(1 << 16);
-        let writing = world.clone();
+        let writing = state.clone();
         thread::spawn(move || {
             while let Ok(waiting) = queue.recv() {
                 write(&writing, waiting);
             }
         });
         let writer = Writer::Thread(writer);
-        Disk { world, writer }
+        Disk { state, writer }
     }
 
     /// Creates a disk that syncs pending operations in batches, each taking `fsync_latency` on tokio's clock.
-    pub fn timed(remains: Remains, sync: Duration) -> Disk {
-        let world = World::of(remains);
-        world.lock().sync = sync;
+    pub fn timed(image: CrashImage, fsync_latency: Duration) -> Disk {
+        let state = DiskState::from_image(image);
+        state.lock().fsync_latency = fsync_latency;
         let (writer, mut queue) = mpsc::channel(1 << 16);
-        let writing = world.clone();
+        let writing = state.clone();
         tokio::spawn(async move {
             let mut waiting = Vec::new();
             while queue.recv_many(&mut waiting, 1 << 16).await > 0 {
-                let sync = writing.lock().sync;
-                tokio::time::sleep(sync).await;
+                let fsync_latency = writing.lock().fsync_latency;
+                tokio::time::sleep(fsync_latency).await;
                 waiting.drain(..).for_each(|waiting| write(&writing, waiting));
             }
         });
         let writer = Writer::Task(writer);
-        Disk { world, writer }
+        Disk { state, writer }
     }
 
     /// Sets the duration of later fsyncs.
-    pub fn set_sync(&self, sync: Duration) {
-        self.world().sync = sync;
+    pub fn set_fsync_latency(&self, fsync_latency: Duration) {
+        self.state().fsync_latency = fsync_latency;
     }
 
-    fn write(&self, waiting: Waiting) {
+    fn write(&self, waiting: SyncRequest) {
         match &self.writer {
             Writer::Thread(writer) => writer.send(waiting).unwrap(),
             Writer::Task(writer) => writer
@@ -227,85 +227,85 @@ impl Disk {
         }
     }
 
-    fn world(&self) -> MutexGuard<'_, World> {
-        self.world.lock()
+    fn state(&self) -> MutexGuard<'_, DiskState> {
+        self.state.lock()
     }
 
     /// Crashes the disk after this many further steps. Nothing takes effect or completes afterwards.
     pub fn crash_after(&self, steps: u64) {
-        let mut world = self.world();
-        world.crash_at = Some(world.steps + steps);
+        let mut state = self.state();
+        state.crash_at = Some(state.steps + steps);
     }
 
     /// Crashes the disk as soon as this note is durable.
-    pub fn crash_behind(&self, note: Note) {
-        self.world().crash_behind = Some(note);
+    pub fn crash_after_note(&self, note: Note) {
+        self.state().crash_after_note = Some(note);
     }
 
     pub fn has_crashed(&self) -> bool {
-        self.world().crashed
+        self.state().crashed
     }
 
     pub fn steps(&self) -> u64 {
-        self.world().steps
+        self.state().steps
     }
 
     /// Crashes the disk if it is still running. `keep` gives the percentages of unsynced log operations and row batches that
     /// survive.
-    pub fn crash(&self, keep: (usize, usize)) -> Remains {
-        let mut world = self.world();
-        world.crashed = true;
+    pub fn crash(&self, keep: (usize, usize)) -> CrashImage {
+        let mut state = self.state();
+        state.crashed = true;
         // Drop the pending callbacks, so that the dead node's blocked threads exit.
-        let unanswered = std::mem::take(&mut world.unanswered);
-        let mut ops = world.durable_ops.clone();
-        let kept = world.ops.len() * keep.0.min(100) / 100;
-        ops.extend(world.ops[..kept].iter().cloned());
-        let mut batches = world.durable_batches.clone();
-        let kept = world.batches.len() * keep.1.min(100) / 100;
-        batches.extend(world.batches[..kept].iter().cloned());
-        drop(world);
-        drop(unanswered);
-        Remains { ops, batches }
+        let parked = std::mem::take(&mut state.parked);
+        let mut ops = state.durable_ops.clone();
+        let surviving = state.ops.len() * keep.0.min(100) / 100;
+        ops.extend(state.ops[..surviving].iter().cloned());
+        let mut batches = state.durable_batches.clone();
+        let surviving = state.batches.len() * keep.1.min(100) / 100;
+        batches.extend(state.batches[..surviving].iter().cloned());
+        drop(state);
+        drop(parked);
+        CrashImage { ops, batches }
     }
 
     /// Returns an image of the currently durable writes, without stopping the node.
-    pub fn copy(&self) -> Remains {
-        let world = self.world();
-        Remains {
-            ops: world.durable_ops.clone(),
-            batches: world.durable_batches.clone(),
+    pub fn copy(&self) -> CrashImage {
+        let state = self.state();
+        CrashImage {
+            ops: state.durable_ops.clone(),
+            batches: state.durable_batches.clone(),
         }
     }
 
     /// Drops the last `count` log operations, like a disk that ignores fsync.
-    pub fn lose(remains: &mut Remains, count: usize) {
-        let left = remains.ops.len().saturating_sub(count);
-        remains.ops.truncate(left);
+    pub fn drop_last_ops(image: &mut CrashImage, count: usize) {
+        let left = image.ops.len().saturating_sub(count);
+        image.ops.truncate(left);
     }
 
     pub fn set_full(&self, full: Option<StorageError>) {
-        self.world().full = full;
+        self.state().full = full;
     }
 
     /// Makes later reads of this entry fail.
     pub fn damage(&self, index: u64) {
-        self.world().damaged = Some(index);
+        self.state().damaged = Some(index);
     }
 
     /// Indexes of the entries restored from snapshots on this disk, in order.
     pub fn restored(&self) -> Vec<u64> {
-        self.world().restored.clone()
+        self.state().restored.clone()
     }
 
     pub fn row_count(&self) -> usize {
-        self.world().rows.len()
+        self.state().rows.len()
     }
 
-    fn submit(&self, op: Op, done: Done) {
-        let mut world = self.world();
-        if !world.step() {
-            drop(world);
-            return leave(&self.world, done);
+    fn submit(&self, op: Op, done: Completion) {
+        let mut state = self.state();
+        if !state.step() {
+            drop(state);
+            return park(&self.state, done);
         }
         let group = match &op {
             Op::Append(group, _)
@@ -316,22 +316,22 @@ impl Disk {
             | Op::Restore(group, _)
             | Op::Note(group, _, _) => *group,
         };
-        world.apply(&op);
-        let kept = world.logs.get(&group).and_then(|log| log.kept);
-        if kept == Some(Kept::Memory) {
-            let log = world.logs.get_mut(&group).unwrap();
+        state.apply(&op);
+        let durability = state.logs.get(&group).and_then(|log| log.durability);
+        if durability == Some(Durability::Memory) {
+            let log = state.logs.get_mut(&group).unwrap();
             log.durable = log.next;
-            drop(world);
+            drop(state);
             return done(Ok(()));
         }
-        world.ops.push(op);
-        let (later, now): (Done, Option<Done>) = if kept == Some(Kept::Async) {
+        state.ops.push(op);
+        let (later, now): (Completion, Option<Completion>) = if durability == Some(Durability::Async) {
             (Box::new(|_| ()), Some(done))
         } else {
             (done, None)
         };
         self.write((1, later));
-        drop(world);
+        drop(state);
         if let Some(done) = now {
             done(Ok(()));
         }
@@ -339,96 +339,96 @@ impl Disk {
 }
 
 /// Holds a callback without running or dropping it: after a crash, operations neither complete nor fail.
-fn leave(world: &Mutex<World>, done: Done) {
-    let mut world = world.lock();
-    if let Some(unanswered) = &mut world.unanswered {
-        unanswered.push(done);
+fn park(state: &Mutex<DiskState>, done: Completion) {
+    let mut state = state.lock();
+    if let Some(parked) = &mut state.parked {
+        parked.push(done);
     }
 }
 
-fn write(world: &Mutex<World>, (count, done): Waiting) {
-    if finish(world, count) {
+fn write(state: &Mutex<DiskState>, (count, done): SyncRequest) {
+    if make_durable(state, count) {
         done(Ok(()));
     } else {
-        leave(world, done);
+        park(state, done);
     }
 }
 
 /// Makes the next `count` operations durable. Returns `false` if the disk has crashed.
-fn finish(world: &Mutex<World>, count: usize) -> bool {
-    let mut world = world.lock();
-    if !world.step() {
+fn make_durable(state: &Mutex<DiskState>, count: usize) -> bool {
+    let mut state = state.lock();
+    if !state.step() {
         return false;
     }
-    let ops: Vec<Op> = world.ops.drain(..count).collect();
+    let ops: Vec<Op> = state.ops.drain(..count).collect();
     for op in &ops {
         if let Op::Append(group, entries) = op {
             // Entries removed by a pending truncation do not count as durable.
-            let cuts = world.ops.iter().filter_map(|op| match op {
-                Op::Truncate(of, from) if of == group => Some(*from),
+            let truncations = state.ops.iter().filter_map(|op| match op {
+                Op::Truncate(owner, from) if owner == group => Some(*from),
                 _ => None,
             });
-            let limit = cuts.min().unwrap_or(u64::MAX);
+            let limit = truncations.min().unwrap_or(u64::MAX);
             let end = entries.last().map_or(0, |entry| entry.index + 1);
-            let log = world.logs.get_mut(group).unwrap();
+            let log = state.logs.get_mut(group).unwrap();
             log.durable = log.durable.max(end.min(limit));
         }
-        if matches!(op, Op::Note(_, note, _) if world.crash_behind == Some(*note)) {
-            world.crashed = true;
+        if matches!(op, Op::Note(_, note, _) if state.crash_after_note == Some(*note)) {
+            state.crashed = true;
         }
     }
-    world.durable_ops.extend(ops);
+    state.durable_ops.extend(ops);
     true
 }
 
 impl LogStore for Disk {
-    fn open_group(&self, group: GroupId, kept: Kept) -> Result<(), StorageError> {
-        self.world().logs.entry(group).or_default().kept = Some(kept);
+    fn open_group(&self, group: GroupId, durability: Durability) -> Result<(), StorageError> {
+        self.state().logs.entry(group).or_default().durability = Some(durability);
         Ok(())
     }
 
     fn is_full(&self) -> Option<StorageError> {
-        self.world().full.clone()
+        self.state().full.clone()
     }
 
-    fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
+    fn append(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
         self.submit(Op::Append(group, entries), done);
     }
 
-    fn truncate(&self, group: GroupId, from: u64, done: Done) {
+    fn truncate(&self, group: GroupId, from: u64, done: Completion) {
         self.submit(Op::Truncate(group, from), done);
     }
 
-    fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Done) {
+    fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Completion) {
         self.submit(Op::Purge(group, first, note), done);
     }
 
-    fn set_note(&self, group: GroupId, note: Note, value: Bytes, done: Done) {
+    fn set_note(&self, group: GroupId, note: Note, value: Bytes, done: Completion) {
         self.submit(Op::Note(group, note, value), done);
     }
 
-    fn remove_note(&self, group: GroupId, note: Note, done: Done) {
+    fn remove_note(&self, group: GroupId, note: Note, done: Completion) {
         self.submit(Op::RemoveNote(group, note), done);
     }
 
-    fn reset(&self, group: GroupId, next: u64, note: Bytes, done: Done) {
+    fn reset(&self, group: GroupId, next: u64, note: Bytes, done: Completion) {
         self.submit(Op::Reset(group, next, note), done);
     }
 
     fn pin(&self, group: GroupId) -> Result<Pin, StorageError> {
-        let mut world = self.world();
-        let next = world.logs.get(&group).map_or(0, |log| log.next);
-        Ok(world.pins.entry(group).or_default().take(next))
+        let mut state = self.state();
+        let next = state.logs.get(&group).map_or(0, |log| log.next);
+        Ok(state.pins.entry(group).or_default().acquire(next))
     }
 
     /// Rejects unpinned entries, which a real store could clean at any moment.
-    fn restore(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
-        let pinned = self.world().pins.get(&group).map_or(0, Pins::end);
+    fn restore(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
+        let pinned = self.state().pins.get(&group).map_or(0, Pins::end);
         if entries.iter().any(|entry| entry.index >= pinned) {
             return done(Err(StorageError::Io("restored without a pin".into())));
         }
         let indexes = entries.iter().map(|entry| entry.index);
-        self.world().restored.extend(indexes);
+        self.state().restored.extend(indexes);
         self.submit(Op::Restore(group, entries), done);
     }
 
@@ -438,9 +438,9 @@ impl LogStore for Disk {
         range: Range<u64>,
         max_bytes: usize,
     ) -> Result<LiveEntries, StorageError> {
-        let world = self.world();
+        let state = self.state();
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        for (index, data) in world.logs[&group].entries.range(range.clone()) {
+        for (index, data) in state.logs[&group].entries.range(range.clone()) {
             if bytes >= max_bytes.min(500) {
                 return Ok(LiveEntries {
                     entries,
@@ -461,15 +461,15 @@ impl LogStore for Disk {
 
     fn note(&self, group: GroupId, note: Note) -> Result<Option<Bytes>, StorageError> {
         Ok(self
-            .world()
+            .state()
             .logs
             .get(&group)
             .and_then(|log| log.notes.get(&note).cloned()))
     }
 
     fn bounds(&self, group: GroupId) -> Bounds {
-        let world = self.world();
-        let log = world.logs.get(&group);
+        let state = self.state();
+        let log = state.logs.get(&group);
         log.map_or(Bounds { first: 0, next: 0 }, |log| Bounds {
             first: log.first,
             next: log.next,
@@ -477,20 +477,20 @@ impl LogStore for Disk {
     }
 
     fn durable(&self, group: GroupId) -> u64 {
-        self.world().logs.get(&group).map_or(0, |log| log.durable)
+        self.state().logs.get(&group).map_or(0, |log| log.durable)
     }
 
-    fn sync(&self, group: GroupId, done: Done) {
+    fn sync(&self, group: GroupId, done: Completion) {
         let _ = group;
         self.write((0, done));
     }
 
     fn read(&self, group: GroupId, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
-        let world = self.world();
+        let state = self.state();
         let mut bytes = 0;
         let mut entries = Vec::new();
-        for (index, data) in world.logs[&group].entries.range(range) {
-            if world.damaged == Some(*index) {
+        for (index, data) in state.logs[&group].entries.range(range) {
+            if state.damaged == Some(*index) {
                 if entries.is_empty() {
                     return Err(damaged());
                 }
@@ -509,8 +509,8 @@ impl LogStore for Disk {
     }
 
     fn get(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
-        let world = self.world();
-        let entry = world
+        let state = self.state();
+        let entry = state
             .logs
             .get(&group)
             .and_then(|log| log.entries.get(&index).cloned());
@@ -521,8 +521,8 @@ impl LogStore for Disk {
     }
 
     fn bytes(&self, group: GroupId, range: Range<u64>) -> u64 {
-        let world = self.world();
-        let Some(log) = world.logs.get(&group) else {
+        let state = self.state();
+        let Some(log) = state.logs.get(&group) else {
             return 0;
         };
         let entries = range.filter_map(|index| log.entries.get(&index));
@@ -534,8 +534,8 @@ impl LogStore for Disk {
     fn clean(
         &self,
         _checkpoint: &mut dyn FnMut() -> Result<(), StorageError>,
-    ) -> Result<Cleaned, StorageError> {
-        Ok(Cleaned::default())
+    ) -> Result<CleanStats, StorageError> {
+        Ok(CleanStats::default())
     }
 }
 
@@ -543,6 +543,6 @@ pub fn damaged() -> StorageError {
     StorageError::Damaged {
         file: "000001.log".into(),
         offset: 42,
-        what: "checksum".into(),
+        detail: "checksum".into(),
     }
 }

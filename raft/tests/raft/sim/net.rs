@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 /// Limits on the chunks in flight in one direction of a connection: their number, and the size of each.
-const PIECES: usize = 1024;
-const PIECE_BYTES: usize = 64 << 10;
+const MAX_CHUNKS: usize = 1024;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// One node's handle to the simulated network.
 #[derive(Clone, Debug)]
@@ -36,12 +36,12 @@ struct Shared {
 
 /// The path between two nodes.
 #[derive(Clone)]
-struct Way {
+struct NetPath {
     ends: [Option<SocketAddr>; 2],
     shared: Arc<Shared>,
 }
 
-impl Way {
+impl NetPath {
     fn delay(&self) -> Duration {
         let slow = self.shared.slow.lock();
         let delays = self.ends.iter().flatten().filter_map(|end| slow.get(end));
@@ -63,7 +63,7 @@ impl Net {
     }
 
     /// Returns the handle for the node at this address.
-    pub fn of(&self, own: SocketAddr) -> Net {
+    pub fn for_node(&self, own: SocketAddr) -> Net {
         Net {
             own: Some(own),
             shared: self.shared.clone(),
@@ -95,46 +95,50 @@ impl Network for Net {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Wire>>> {
         let address: SocketAddr = address.parse().unwrap();
         let listener = self.shared.listeners.lock().get(&address).cloned();
-        let way = Way {
+        let path = NetPath {
             ends: [self.own, Some(address)],
             shared: self.shared.clone(),
         };
         Box::pin(async move {
-            tokio::time::sleep(2 * way.delay()).await;
-            let nobody = || io::Error::from(io::ErrorKind::ConnectionRefused);
-            let (near, from_near) = tokio::io::duplex(PIECE_BYTES);
-            let (far, from_far) = tokio::io::duplex(PIECE_BYTES);
+            tokio::time::sleep(2 * path.delay()).await;
+            let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
+            let (near, from_near) = tokio::io::duplex(CHUNK_BYTES);
+            let (far, from_far) = tokio::io::duplex(CHUNK_BYTES);
             listener
-                .ok_or_else(nobody)?
+                .ok_or_else(refused)?
                 .send(far)
                 .await
-                .map_err(|_| nobody())?;
+                .map_err(|_| refused())?;
             let (near_reads, near_writes) = tokio::io::split(from_near);
             let (far_reads, far_writes) = tokio::io::split(from_far);
-            tokio::spawn(carry(near_reads, far_writes, way.clone()));
-            tokio::spawn(carry(far_reads, near_writes, way));
+            tokio::spawn(forward(near_reads, far_writes, path.clone()));
+            tokio::spawn(forward(far_reads, near_writes, path));
             Ok(Box::new(near) as Box<dyn Wire>)
         })
     }
 }
 
 /// Forwards one direction of a connection, delaying each chunk by the path's latency.
-async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin + Send + 'static, way: Way) {
-    let (sent, mut under_way) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES);
+async fn forward(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin + Send + 'static,
+    path: NetPath,
+) {
+    let (sent, mut in_flight) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_CHUNKS);
     tokio::spawn(async move {
-        while let Some((due, piece)) = under_way.recv().await {
+        while let Some((due, chunk)) = in_flight.recv().await {
             tokio::time::sleep_until(due).await;
-            if to.write_all(&piece).await.is_err() {
+            if to.write_all(&chunk).await.is_err() {
                 return;
             }
         }
         // The receiving end may already be closed.
         let _ = to.shutdown().await;
     });
-    let mut piece = vec![0; PIECE_BYTES];
-    while let Ok(length @ 1..) = from.read(&mut piece).await {
-        let due = Instant::now() + way.delay();
-        if sent.send((due, piece[..length].to_vec())).await.is_err() {
+    let mut chunk = vec![0; CHUNK_BYTES];
+    while let Ok(length @ 1..) = from.read(&mut chunk).await {
+        let due = Instant::now() + path.delay();
+        if sent.send((due, chunk[..length].to_vec())).await.is_err() {
             return;
         }
     }

@@ -7,11 +7,11 @@ use super::Disk;
 
 impl StateStore for Disk {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.world().rows.get(key).cloned())
+        Ok(self.state().rows.get(key).cloned())
     }
 
     fn write(&self, batch: Batch) -> Result<(), StorageError> {
-        let mut world = self.world();
+        let mut world = self.state();
         if world.step() {
             world.write(&batch);
             world.batches.push(batch);
@@ -21,7 +21,7 @@ impl StateStore for Disk {
 
     fn rows(&self, keys: std::ops::Range<&[u8]>) -> Box<dyn Rows + '_> {
         let rows = self
-            .world()
+            .state()
             .rows
             .iter()
             .filter(|(key, _)| keys.contains(&key.as_slice()))
@@ -31,7 +31,7 @@ impl StateStore for Disk {
     }
 
     fn flush(&self) -> Result<(), StorageError> {
-        let mut world = self.world();
+        let mut world = self.state();
         if world.step() {
             let batches = std::mem::take(&mut world.batches);
             world.durable_batches.extend(batches);

@@ -14,11 +14,11 @@ use rocksdb::{
 };
 
 use super::db::{Access, base_options};
-use super::error::{Failure, storage_error};
+use super::error::{WriteFailure, storage_error};
 use super::manifest;
+use super::retry::{WriteRetry, retry_read};
 use super::shared::Shared;
-use super::wait::{Wait, patiently};
-use crate::folder::Lock;
+use crate::data_dir::DirLock;
 use crate::log::StorageError;
 use crate::options::Options;
 use crate::staging::Staging;
@@ -28,41 +28,41 @@ use crate::state::{Batch, Op, Rows, StateStore, delete_existing};
 pub struct RocksState {
     db: DB,
     options: rocksdb::Options,
-    folder: PathBuf,
+    dir: PathBuf,
     pub staging: Staging,
     unlogged: WriteOptions,
-    in_ram: ReadOptions,
+    cache_only: ReadOptions,
     is_read_only: bool,
-    told: OnceLock<Arc<Shared>>,
-    _lock: Option<Arc<Lock>>,
+    log: OnceLock<Arc<Shared>>,
+    _lock: Option<Arc<DirLock>>,
 }
 
 impl RocksState {
     pub fn open(
-        folder: &Path,
+        dir: &Path,
         access: Access,
         options: &Options,
-        lock: Option<Arc<Lock>>,
+        lock: Option<Arc<DirLock>>,
     ) -> Result<RocksState, StorageError> {
-        manifest::check(folder)?;
+        manifest::check(dir)?;
         let base = db_options(access, options);
         let opened = match access {
-            Access::Read | Access::Salvage => DB::open_for_read_only(&base, folder, false),
-            Access::Create | Access::Write => DB::open(&base, folder),
+            Access::Read | Access::Salvage => DB::open_for_read_only(&base, dir, false),
+            Access::Create | Access::Write => DB::open(&base, dir),
         };
-        let db = opened.map_err(|error| storage_error(folder, &error))?;
+        let db = opened.map_err(|error| storage_error(dir, &error))?;
         let mut unlogged = WriteOptions::default();
         unlogged.disable_wal(true);
         let is_read_only = access.is_read();
         Ok(RocksState {
             db,
             options: base,
-            folder: folder.into(),
-            staging: Staging(folder.with_file_name("staging")),
+            dir: dir.into(),
+            staging: Staging(dir.with_file_name("staging")),
             unlogged,
-            in_ram: in_ram(),
+            cache_only: cache_only(),
             is_read_only,
-            told: OnceLock::new(),
+            log: OnceLock::new(),
             _lock: lock,
         })
     }
@@ -73,9 +73,9 @@ impl RocksState {
 
     /// Reads and verifies every block. Returns the number of rows.
     pub fn verify(&self) -> Result<u64, StorageError> {
-        let mut reads = rocksdb::ReadOptions::default();
-        reads.fill_cache(false);
-        let mut rows = self.db.raw_iterator_opt(reads);
+        let mut read_options = rocksdb::ReadOptions::default();
+        read_options.fill_cache(false);
+        let mut rows = self.db.raw_iterator_opt(read_options);
         rows.seek_to_first();
         let mut count = 0;
         while rows.valid() {
@@ -98,26 +98,26 @@ impl RocksState {
         self.iterate(ReadOptions::default())
     }
 
-    fn iterate(&self, reads: ReadOptions) -> Box<dyn Rows + '_> {
+    fn iterate(&self, read_options: ReadOptions) -> Box<dyn Rows + '_> {
         Box::new(RocksRows {
             state: self,
-            rows: self.db.raw_iterator_opt(reads),
+            rows: self.db.raw_iterator_opt(read_options),
         })
     }
 
     /// Connects the state to the log, which handles its errors and tracks free space.
-    pub fn tell(&self, log: Arc<Shared>) {
+    pub fn attach_log(&self, log: Arc<Shared>) {
         // This is called only once.
-        let _ = self.told.set(log);
+        let _ = self.log.set(log);
     }
 
     fn error(&self, error: &rocksdb::Error) -> StorageError {
-        self.found(storage_error(&self.folder, error))
+        self.report_error(storage_error(&self.dir, error))
     }
 
-    fn found(&self, error: StorageError) -> StorageError {
-        if let Some(log) = self.told.get() {
-            log.found(&error);
+    fn report_error(&self, error: StorageError) -> StorageError {
+        if let Some(log) = self.log.get() {
+            log.on_error(&error);
         }
         error
     }
@@ -125,14 +125,14 @@ impl RocksState {
     /// Retries a write until the disk has space, because dropping it would be unrecoverable. A disk failure aborts the process.
     fn persist(&self, write: impl Fn() -> Result<(), rocksdb::Error>) -> Result<(), StorageError> {
         // No log is attached while the state is being created or repaired.
-        let Some(log) = self.told.get() else {
+        let Some(log) = self.log.get() else {
             return write().map_err(|error| self.error(&error));
         };
-        Wait::new(&log.space).for_files()?;
-        let mut wait = Wait::new(&log.space);
+        WriteRetry::new(&log.space).wait_for_descriptors()?;
+        let mut retry = WriteRetry::new(&log.space);
         while let Err(error) = write() {
-            let failure = Failure::of(&self.folder, &error);
-            wait.after(failure).inspect_err(|error| log.found(error))?;
+            let failure = WriteFailure::classify(&self.dir, &error);
+            retry.back_off(failure).inspect_err(|error| log.on_error(error))?;
         }
         Ok(())
     }
@@ -178,8 +178,8 @@ impl StateStore for RocksState {
             let value = self.db.get_pinned(key).map_err(|error| self.error(&error))?;
             Ok(value.map(|value| Bytes::copy_from_slice(&value)))
         };
-        match self.told.get() {
-            Some(log) => patiently(&log.space, read),
+        match self.log.get() {
+            Some(log) => retry_read(&log.space, read),
             None => read(),
         }
     }
@@ -202,23 +202,23 @@ impl StateStore for RocksState {
         self.iterate(bounded(ReadOptions::default(), keys))
     }
 
-    fn get_held(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let value = self.db.get_pinned_opt(key, &self.in_ram);
+    fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let value = self.db.get_pinned_opt(key, &self.cache_only);
         let value = value.map_err(|error| self.error(&error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    fn held_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
-        self.iterate(bounded(in_ram(), keys))
+    fn cached_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
+        self.iterate(bounded(cache_only(), keys))
     }
 
     fn snapshot(self: Arc<Self>) -> Result<Arc<dyn StateStore>, StorageError> {
-        Ok(Arc::new(snapshot::StateSnapshot::of(self)))
+        Ok(Arc::new(snapshot::StateSnapshot::for_state(self)))
     }
 
     fn stage(&self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         self.writable()?;
-        if let Some(log) = self.told.get() {
+        if let Some(log) = self.log.get() {
             log.space.admit_staged(value.len() as u64)?;
         }
         self.staging.put(key, value)
@@ -227,7 +227,7 @@ impl StateStore for RocksState {
     /// Formats 1 and 2 staged values as rows. A row takes precedence, because a file with the same key predates a downgrade.
     fn staged(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         match self.get(key)? {
-            None => self.staging.get(key).map_err(|error| self.found(error)),
+            None => self.staging.get(key).map_err(|error| self.report_error(error)),
             row => Ok(row),
         }
     }
@@ -240,8 +240,8 @@ impl StateStore for RocksState {
     fn unstage_all(&self, keys: Range<&[u8]>) -> Result<(), StorageError> {
         self.writable()?;
         self.staging.remove_all(keys.clone())?;
-        if let Some(log) = self.told.get() {
-            log.space.look();
+        if let Some(log) = self.log.get() {
+            log.space.check();
         }
         delete_existing(self, keys)
     }
@@ -256,16 +256,16 @@ impl StateStore for RocksState {
     }
 }
 
-fn bounded(mut reads: ReadOptions, keys: Range<&[u8]>) -> ReadOptions {
-    reads.set_iterate_range(keys);
-    reads
+fn bounded(mut read_options: ReadOptions, keys: Range<&[u8]>) -> ReadOptions {
+    read_options.set_iterate_range(keys);
+    read_options
 }
 
 /// Read options that use only memtables and the block cache.
-fn in_ram() -> ReadOptions {
-    let mut reads = ReadOptions::default();
-    reads.set_read_tier(ReadTier::BlockCache);
-    reads
+fn cache_only() -> ReadOptions {
+    let mut read_options = ReadOptions::default();
+    read_options.set_read_tier(ReadTier::BlockCache);
+    read_options
 }
 
 struct RocksRows<'a> {

@@ -19,7 +19,7 @@ self_cell::self_cell!(
 );
 
 impl StateSnapshot {
-    pub(super) fn of(state: Arc<RocksState>) -> Self {
+    pub(super) fn for_state(state: Arc<RocksState>) -> Self {
         Self::new(state, |state| state.db.snapshot())
     }
 }
@@ -37,9 +37,9 @@ impl StateStore for StateSnapshot {
     }
 
     fn rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
-        let mut reads = ReadOptions::default();
-        reads.set_snapshot(self.borrow_dependent());
-        self.borrow_owner().iterate(bounded(reads, keys))
+        let mut read_options = ReadOptions::default();
+        read_options.set_snapshot(self.borrow_dependent());
+        self.borrow_owner().iterate(bounded(read_options, keys))
     }
 
     fn flush(&self) -> Result<(), StorageError> {

@@ -4,27 +4,27 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_storage::log::Liveness;
-use mainstem_storage::{Kept, LogStore, StorageError};
+use mainstem_storage::{Durability, LogStore, StorageError};
 use parking_lot::Mutex;
 
 use super::*;
 
 /// Reports the given entries as live. Stripping keeps only the first 50 bytes of those with odd indexes.
-pub struct Needs {
+pub struct LiveSet {
     indexes: Mutex<BTreeSet<u64>>,
     len: u64,
 }
 
-impl Needs {
-    pub fn new(indexes: impl IntoIterator<Item = u64>, len: u64) -> Arc<Needs> {
-        Arc::new(Needs {
+impl LiveSet {
+    pub fn new(indexes: impl IntoIterator<Item = u64>, len: u64) -> Arc<LiveSet> {
+        Arc::new(LiveSet {
             indexes: Mutex::new(indexes.into_iter().collect()),
             len,
         })
     }
 }
 
-impl Liveness for Needs {
+impl Liveness for LiveSet {
     fn live_bytes(&self, range: Range<u64>) -> u64 {
         self.indexes.lock().range(range).count() as u64 * self.len
     }
@@ -41,7 +41,7 @@ impl Liveness for Needs {
     }
 }
 
-pub fn clean(log: &dyn LogStore) -> mainstem_storage::log::Cleaned {
+pub fn clean(log: &dyn LogStore) -> mainstem_storage::log::CleanStats {
     let mut checkpoints = 0;
     let cleaned = log
         .clean(&mut || {
@@ -53,7 +53,7 @@ pub fn clean(log: &dyn LogStore) -> mainstem_storage::log::Cleaned {
     cleaned
 }
 
-pub fn check_kept(log: &dyn LogStore, index: u64, len: usize) {
+pub fn check_live(log: &dyn LogStore, index: u64, len: usize) {
     let expected = data(A, index, len);
     let expected = if index % 2 == 1 {
         expected.slice(..50)
@@ -65,11 +65,11 @@ pub fn check_kept(log: &dyn LogStore, index: u64, len: usize) {
     assert!(got == expected || got == data(A, index, len), "{index}");
 }
 
-pub fn cleaning_frees_what_nothing_needs(mut store: Box<dyn Factory>) {
+pub fn cleaning_frees_dead_entries(mut store: Box<dyn Factory>) {
     let opened = store.open();
     let log = &*opened.log;
-    log.open_group(A, Kept::Synced).unwrap();
-    log.set_liveness(A, Needs::new([], 200));
+    log.open_group(A, Durability::Synced).unwrap();
+    log.set_liveness(A, LiveSet::new([], 200));
     append(log, A, 5000, 200);
     assert_eq!(clean(log).bytes_freed, 0);
     wait(|done| log.purge(A, 4900, "p".into(), done)).unwrap();
@@ -80,7 +80,7 @@ pub fn cleaning_frees_what_nothing_needs(mut store: Box<dyn Factory>) {
     check(log, A, 4900..5000, 200);
     drop(opened);
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     check(&*opened.log, A, 4900..5000, 200);
     assert!(matches!(
         opened.log.get(A, 100),
@@ -88,16 +88,16 @@ pub fn cleaning_frees_what_nothing_needs(mut store: Box<dyn Factory>) {
     ));
 }
 
-pub fn cleaning_keeps_what_is_needed(mut store: Box<dyn Factory>) {
+pub fn cleaning_keeps_live_entries(mut store: Box<dyn Factory>) {
     let opened = store.open();
     let log = &*opened.log;
-    log.open_group(A, Kept::Synced).unwrap();
-    log.open_group(B, Kept::Synced).unwrap();
+    log.open_group(A, Durability::Synced).unwrap();
+    log.open_group(B, Durability::Synced).unwrap();
     let needed: Vec<u64> = (0..5000)
         .filter(|index| index % 37 == 0 || (300..330).contains(index))
         .collect();
-    log.set_liveness(A, Needs::new(needed.clone(), 200));
-    log.set_liveness(B, Needs::new([], 200));
+    log.set_liveness(A, LiveSet::new(needed.clone(), 200));
+    log.set_liveness(B, LiveSet::new([], 200));
     append(log, A, 2000, 200);
     append(log, B, 10, 200);
     append(log, A, 5000, 200);
@@ -112,29 +112,29 @@ pub fn cleaning_keeps_what_is_needed(mut store: Box<dyn Factory>) {
         cleaned.bytes_freed > 500_000 && cleaned.bytes_copied > 0,
         "{cleaned:?}"
     );
-    let look = |log: &dyn LogStore| {
+    let verify = |log: &dyn LogStore| {
         needed
             .iter()
             .filter(|index| **index < 4900)
-            .for_each(|index| check_kept(log, *index, 200));
+            .for_each(|index| check_live(log, *index, 200));
         assert!(matches!(log.get(A, 1), Err(StorageError::Missing { .. })));
         check(log, A, 4900..5000, 200);
         check(log, B, 0..10, 200);
     };
-    look(log);
+    verify(log);
     drop(opened);
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
-    opened.log.open_group(B, Kept::Synced).unwrap();
-    look(&*opened.log);
+    opened.log.open_group(A, Durability::Synced).unwrap();
+    opened.log.open_group(B, Durability::Synced).unwrap();
+    verify(&*opened.log);
 }
 
-pub fn cleaning_again_and_again_keeps_what_is_needed(mut store: Box<dyn Factory>) {
+pub fn repeated_cleaning_keeps_live_entries(mut store: Box<dyn Factory>) {
     let mut needed: Vec<u64> = Vec::new();
     for round in 0..6 {
         let opened = store.open();
         let log = &*opened.log;
-        log.open_group(A, Kept::Synced).unwrap();
+        log.open_group(A, Durability::Synced).unwrap();
         let to = (round + 1) * 1500;
         needed.extend((round * 1500..to).step_by(11));
         // Half of the live entries die in each round.
@@ -143,8 +143,8 @@ pub fn cleaning_again_and_again_keeps_what_is_needed(mut store: Box<dyn Factory>
             .copied()
             .filter(|index| (index + round) % 2 == 0)
             .collect();
-        let needs = Needs::new(needed.clone(), 200);
-        log.set_liveness(A, needs);
+        let liveness = LiveSet::new(needed.clone(), 200);
+        log.set_liveness(A, liveness);
         append(log, A, to, 200);
         wait(|done| log.purge(A, to - 50, "p".into(), done)).unwrap();
         clean(log);
@@ -152,7 +152,7 @@ pub fn cleaning_again_and_again_keeps_what_is_needed(mut store: Box<dyn Factory>
         needed
             .iter()
             .filter(|index| **index < to - 50)
-            .for_each(|index| check_kept(log, *index, 200));
+            .for_each(|index| check_live(log, *index, 200));
         check(log, A, to - 50..to, 200);
     }
 }
@@ -160,14 +160,14 @@ pub fn cleaning_again_and_again_keeps_what_is_needed(mut store: Box<dyn Factory>
 pub fn a_memory_group_is_cleaned(mut store: Box<dyn Factory>) {
     let opened = store.open();
     let log = &*opened.log;
-    log.open_group(A, Kept::Memory).unwrap();
-    log.set_liveness(A, Needs::new([5, 8], 200));
+    log.open_group(A, Durability::Memory).unwrap();
+    log.set_liveness(A, LiveSet::new([5, 8], 200));
     append(log, A, 1000, 200);
     assert_eq!(clean(log).bytes_freed, 0);
     wait(|done| log.purge(A, 900, "p".into(), done)).unwrap();
     assert!(clean(log).bytes_freed > 150_000);
-    check_kept(log, 5, 200);
-    check_kept(log, 8, 200);
+    check_live(log, 5, 200);
+    check_live(log, 8, 200);
     assert!(matches!(log.get(A, 6), Err(StorageError::Missing { .. })));
     check(log, A, 900..1000, 200);
 }

@@ -9,7 +9,7 @@ pub trait Gate {
     /// Blocks writes, so that nothing more becomes durable.
     fn hold(&self);
     /// Waits until a write is blocked. Does nothing for the simulated store.
-    fn reached(&self);
+    fn wait_blocked(&self);
     /// Lets the next write proceed. The simulated store completes all pending writes.
     fn step(&self);
     /// Unblocks all writes.
@@ -18,37 +18,37 @@ pub trait Gate {
 
 impl Gate for Arc<SimLog> {
     fn hold(&self) {
-        SimLog::hold(self);
+        SimLog::pause_syncs(self);
     }
 
-    fn reached(&self) {}
+    fn wait_blocked(&self) {}
 
     fn step(&self) {
         SimLog::step(self);
     }
 
     fn release(&self) {
-        SimLog::release(self);
+        SimLog::resume_syncs(self);
     }
 }
 
 /// Blocks the RocksDB store's writer through the injected clock, which it reads before and after each synced write.
 #[derive(Default)]
-pub struct WriterGate(Arc<Clockwork>);
+pub struct WriterGate(Arc<GateClock>);
 
 #[derive(Default)]
-struct Clockwork {
+struct GateClock {
     inner: Mutex<Inner>,
     changed: Condvar,
 }
 
 #[derive(Default)]
 struct Inner {
-    looks: u64,
+    clock_reads: u64,
     is_held: bool,
     permits: u64,
     is_waiting: bool,
-    at_write: Option<Box<dyn FnMut() + Send>>,
+    on_write: Option<Box<dyn FnMut() + Send>>,
 }
 
 impl WriterGate {
@@ -61,8 +61,8 @@ impl WriterGate {
 
     /// Sets a callback that runs on the writer thread before and after each write.
     #[allow(dead_code, reason = "not every test does")]
-    pub fn at_write(&self, call: impl FnMut() + Send + 'static) {
-        self.0.lock().at_write = Some(Box::new(call));
+    pub fn on_write(&self, call: impl FnMut() + Send + 'static) {
+        self.0.lock().on_write = Some(Box::new(call));
     }
 }
 
@@ -73,7 +73,7 @@ impl Drop for WriterGate {
     }
 }
 
-impl Clockwork {
+impl GateClock {
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap()
     }
@@ -84,7 +84,7 @@ impl Gate for WriterGate {
         self.0.lock().is_held = true;
     }
 
-    fn reached(&self) {
+    fn wait_blocked(&self) {
         let inner = self.0.lock();
         drop(
             self.0
@@ -108,15 +108,15 @@ impl Gate for WriterGate {
     }
 }
 
-impl Clock for Clockwork {
+impl Clock for GateClock {
     fn now_ns(&self) -> u64 {
         if thread::current().name() == Some("log-writer") {
             let mut inner = self.lock();
-            inner.looks += 1;
-            if let Some(call) = &mut inner.at_write {
+            inner.clock_reads += 1;
+            if let Some(call) = &mut inner.on_write {
                 call();
             }
-            if inner.looks % 2 == 1 && inner.is_held && inner.permits == 0 {
+            if inner.clock_reads % 2 == 1 && inner.is_held && inner.permits == 0 {
                 inner.is_waiting = true;
                 self.changed.notify_all();
                 let held = |inner: &mut Inner| inner.is_held && inner.permits == 0;

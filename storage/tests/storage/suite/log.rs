@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_storage::{Bounds, Done, Entry, GroupId, Kept, Note, StorageError};
+use mainstem_storage::{Bounds, Completion, Durability, Entry, GroupId, Note, StorageError};
 use parking_lot::Mutex;
 
 use super::*;
@@ -9,7 +9,7 @@ use super::*;
 pub fn appends_are_read_back(mut store: Box<dyn Factory>) {
     let opened = store.open();
     let log = &*opened.log;
-    log.open_group(A, Kept::Synced).unwrap();
+    log.open_group(A, Durability::Synced).unwrap();
     assert_eq!(log.bounds(A), Bounds { first: 0, next: 0 });
     append(log, A, 500, 100);
     assert_eq!(log.bounds(A), Bounds { first: 0, next: 500 });
@@ -27,7 +27,7 @@ pub fn appends_are_read_back(mut store: Box<dyn Factory>) {
 pub fn appends_out_of_order_are_refused(mut store: Box<dyn Factory>) {
     let opened = store.open();
     let log = &*opened.log;
-    log.open_group(A, Kept::Synced).unwrap();
+    log.open_group(A, Durability::Synced).unwrap();
     append(log, A, 3, 10);
     for index in [2, 4] {
         let entry = Entry {
@@ -41,14 +41,18 @@ pub fn appends_out_of_order_are_refused(mut store: Box<dyn Factory>) {
     wait(|done| log.append(B, Vec::new(), done)).unwrap_err();
 }
 
-pub fn who_is_told_may_append_at_once(mut store: Box<dyn Factory>) {
+pub fn completion_callback_may_append(mut store: Box<dyn Factory>) {
     let opened = store.open();
-    for (group, kept) in [(A, Kept::Synced), (B, Kept::Async), (GroupId(3), Kept::Memory)] {
-        opened.log.open_group(group, kept).unwrap();
+    for (group, durability) in [
+        (A, Durability::Synced),
+        (B, Durability::Async),
+        (GroupId(3), Durability::Memory),
+    ] {
+        opened.log.open_group(group, durability).unwrap();
         for refused in [7, 8] {
             let log = opened.log.clone();
             wait(|done| {
-                let again: Done = Box::new(move |result| {
+                let again: Completion = Box::new(move |result| {
                     result.unwrap_err();
                     let index = log.bounds(group).next;
                     log.append(group, vec![entry(group, index)], done);
@@ -68,12 +72,12 @@ fn entry(group: GroupId, index: u64) -> Entry {
     }
 }
 
-pub fn everything_is_there_after_a_restart(mut store: Box<dyn Factory>) {
+pub fn entries_survive_a_restart(mut store: Box<dyn Factory>) {
     for round in 1..=4 {
         let opened = store.open();
         let log = &*opened.log;
-        log.open_group(A, Kept::Synced).unwrap();
-        log.open_group(B, Kept::Synced).unwrap();
+        log.open_group(A, Durability::Synced).unwrap();
+        log.open_group(B, Durability::Synced).unwrap();
         assert_eq!(log.bounds(A).next, (round - 1) * 700);
         assert_eq!(log.durable(A), (round - 1) * 700);
         check(log, A, 0..log.bounds(A).next, 150);
@@ -84,9 +88,9 @@ pub fn everything_is_there_after_a_restart(mut store: Box<dyn Factory>) {
     }
 }
 
-pub fn notes_are_kept(mut store: Box<dyn Factory>) {
+pub fn notes_survive_a_restart(mut store: Box<dyn Factory>) {
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     assert_eq!(opened.log.note(A, Note::Vote).unwrap(), None);
     for value in ["one", "two"] {
         wait(|done| opened.log.set_note(A, Note::Vote, value.into(), done)).unwrap();
@@ -94,15 +98,15 @@ pub fn notes_are_kept(mut store: Box<dyn Factory>) {
     wait(|done| opened.log.set_note(A, Note::Committed, Bytes::new(), done)).unwrap();
     drop(opened);
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     assert_eq!(opened.log.note(A, Note::Vote).unwrap(), Some("two".into()));
     assert_eq!(opened.log.note(A, Note::Committed).unwrap(), Some(Bytes::new()));
     assert_eq!(opened.log.note(A, Note::Purged).unwrap(), None);
 }
 
-pub fn a_purge_moves_the_begin_and_keeps_entries_readable(mut store: Box<dyn Factory>) {
+pub fn purge_advances_the_start_and_keeps_entries_readable(mut store: Box<dyn Factory>) {
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     append(&*opened.log, A, 300, 100);
     wait(|done| opened.log.purge(A, 200, "p".into(), done)).unwrap();
     assert_eq!(
@@ -115,7 +119,7 @@ pub fn a_purge_moves_the_begin_and_keeps_entries_readable(mut store: Box<dyn Fac
     check(&*opened.log, A, 0..300, 100);
     drop(opened);
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     assert_eq!(
         opened.log.bounds(A),
         Bounds {
@@ -127,25 +131,25 @@ pub fn a_purge_moves_the_begin_and_keeps_entries_readable(mut store: Box<dyn Fac
     check(&*opened.log, A, 0..300, 100);
 }
 
-pub fn a_purge_beyond_the_end_goes_on_there(mut store: Box<dyn Factory>) {
+pub fn purge_beyond_the_end_resumes_the_log_there(mut store: Box<dyn Factory>) {
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     append(&*opened.log, A, 10, 100);
     wait(|done| opened.log.purge(A, 50, "p".into(), done)).unwrap();
     assert_eq!(opened.log.bounds(A), Bounds { first: 50, next: 50 });
     append(&*opened.log, A, 60, 100);
     drop(opened);
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     assert_eq!(opened.log.bounds(A), Bounds { first: 50, next: 60 });
     check(&*opened.log, A, 50..60, 100);
     check(&*opened.log, A, 0..10, 100);
     assert!(matches!(opened.log.get(A, 20), Err(StorageError::Missing { .. })));
 }
 
-pub fn a_truncated_end_is_gone_for_good(mut store: Box<dyn Factory>) {
+pub fn truncation_survives_a_restart(mut store: Box<dyn Factory>) {
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     append(&*opened.log, A, 20, 100);
     wait(|done| opened.log.truncate(A, 15, done)).unwrap();
     assert_eq!(opened.log.bounds(A).next, 15);
@@ -153,7 +157,7 @@ pub fn a_truncated_end_is_gone_for_good(mut store: Box<dyn Factory>) {
     assert!(matches!(opened.log.get(A, 15), Err(StorageError::Missing { .. })));
     drop(opened);
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     assert_eq!(opened.log.bounds(A).next, 15);
     check(&*opened.log, A, 0..15, 100);
     append(&*opened.log, A, 18, 33);
@@ -162,41 +166,41 @@ pub fn a_truncated_end_is_gone_for_good(mut store: Box<dyn Factory>) {
     append(&*opened.log, A, 17, 44);
     drop(opened);
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     check(&*opened.log, A, 0..15, 100);
     check(&*opened.log, A, 15..16, 33);
     check(&*opened.log, A, 16..17, 44);
     assert_eq!(opened.log.bounds(A).next, 17);
 }
 
-pub fn a_truncation_goes_back_over_segments(mut store: Box<dyn Factory>) {
+pub fn truncation_can_span_segments(mut store: Box<dyn Factory>) {
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
-    opened.log.open_group(B, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
+    opened.log.open_group(B, Durability::Synced).unwrap();
     append(&*opened.log, B, 10, 100);
     append(&*opened.log, A, 2000, 200);
     append(&*opened.log, B, 20, 100);
     wait(|done| opened.log.truncate(A, 100, done)).unwrap();
     append(&*opened.log, A, 150, 77);
-    let look = |log: &dyn mainstem_storage::LogStore| {
+    let verify = |log: &dyn mainstem_storage::LogStore| {
         assert_eq!(log.bounds(A).next, 150);
         check(log, A, 0..100, 200);
         check(log, A, 100..150, 77);
         check(log, B, 0..20, 100);
         assert!(matches!(log.get(A, 150), Err(StorageError::Missing { .. })));
     };
-    look(&*opened.log);
+    verify(&*opened.log);
     drop(opened);
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
-    opened.log.open_group(B, Kept::Synced).unwrap();
-    look(&*opened.log);
+    opened.log.open_group(A, Durability::Synced).unwrap();
+    opened.log.open_group(B, Durability::Synced).unwrap();
+    verify(&*opened.log);
 }
 
-pub fn groups_are_apart(mut store: Box<dyn Factory>) {
+pub fn groups_are_independent(mut store: Box<dyn Factory>) {
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
-    opened.log.open_group(B, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
+    opened.log.open_group(B, Durability::Synced).unwrap();
     for to in 1..60 {
         append(&*opened.log, A, to * 5, 300);
         append(&*opened.log, B, to * 3, 300);
@@ -210,28 +214,28 @@ pub fn groups_are_apart(mut store: Box<dyn Factory>) {
 
 pub fn an_async_group_is_complete_at_once_and_durable_after_sync(mut store: Box<dyn Factory>) {
     let opened = store.open();
-    opened.log.open_group(A, Kept::Async).unwrap();
-    let told = Arc::new(Mutex::new(false));
-    let told_too = told.clone();
+    opened.log.open_group(A, Durability::Async).unwrap();
+    let completed = Arc::new(Mutex::new(false));
+    let flag = completed.clone();
     let entry = Entry {
         index: 0,
         data: data(A, 0, 50),
     };
     opened
         .log
-        .append(A, vec![entry], Box::new(move |_| *told_too.lock() = true));
-    assert!(*told.lock());
+        .append(A, vec![entry], Box::new(move |_| *flag.lock() = true));
+    assert!(*completed.lock());
     wait(|done| opened.log.sync(A, done)).unwrap();
     assert_eq!(opened.log.durable(A), 1);
     drop(opened);
     let opened = store.open();
-    opened.log.open_group(A, Kept::Async).unwrap();
+    opened.log.open_group(A, Durability::Async).unwrap();
     check(&*opened.log, A, 0..1, 50);
 }
 
 pub fn a_memory_group_is_empty_after_a_restart(mut store: Box<dyn Factory>) {
     let opened = store.open();
-    opened.log.open_group(A, Kept::Memory).unwrap();
+    opened.log.open_group(A, Durability::Memory).unwrap();
     append(&*opened.log, A, 1000, 100);
     check(&*opened.log, A, 0..1000, 100);
     assert_eq!(opened.log.durable(A), 1000);
@@ -241,15 +245,15 @@ pub fn a_memory_group_is_empty_after_a_restart(mut store: Box<dyn Factory>) {
     wait(|done| opened.log.sync(A, done)).unwrap();
     drop(opened);
     let opened = store.open();
-    opened.log.open_group(A, Kept::Memory).unwrap();
+    opened.log.open_group(A, Durability::Memory).unwrap();
     assert_eq!(opened.log.bounds(A), Bounds { first: 0, next: 0 });
 }
 
 pub fn completions_come_in_order(mut store: Box<dyn Factory>) {
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     let order = Arc::new(Mutex::new(Vec::new()));
-    let told = |n: u64| -> Done {
+    let on_done = |n: u64| -> Completion {
         let order = order.clone();
         Box::new(move |result| {
             result.unwrap();
@@ -258,9 +262,9 @@ pub fn completions_come_in_order(mut store: Box<dyn Factory>) {
     };
     for n in 0..200 {
         match n % 10 {
-            7 => opened.log.set_note(A, Note::Vote, "v".into(), told(n)),
-            8 => opened.log.truncate(A, opened.log.bounds(A).next - 1, told(n)),
-            9 => opened.log.sync(A, told(n)),
+            7 => opened.log.set_note(A, Note::Vote, "v".into(), on_done(n)),
+            8 => opened.log.truncate(A, opened.log.bounds(A).next - 1, on_done(n)),
+            9 => opened.log.sync(A, on_done(n)),
             _ => {
                 let index = opened.log.bounds(A).next;
                 opened.log.append(
@@ -269,7 +273,7 @@ pub fn completions_come_in_order(mut store: Box<dyn Factory>) {
                         index,
                         data: data(A, index, 90),
                     }],
-                    told(n),
+                    on_done(n),
                 );
             }
         }
@@ -281,12 +285,12 @@ pub fn completions_come_in_order(mut store: Box<dyn Factory>) {
 
 pub fn large_entries_are_kept(mut store: Box<dyn Factory>) {
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     append(&*opened.log, A, 3, 300_000);
     append(&*opened.log, A, 6, 10);
     drop(opened);
     let opened = store.open();
-    opened.log.open_group(A, Kept::Synced).unwrap();
+    opened.log.open_group(A, Durability::Synced).unwrap();
     check(&*opened.log, A, 0..3, 300_000);
     check(&*opened.log, A, 3..6, 10);
 }

@@ -2,8 +2,8 @@
 
 mod cleaning;
 mod gate;
+mod incremental;
 mod install;
-mod keep;
 mod log;
 mod rows;
 mod truncation;
@@ -12,36 +12,36 @@ use std::any::Any;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use mainstem_storage::{Done, Entry, GroupId, LogStore, StateStore, StorageError};
+use mainstem_storage::{Completion, Entry, GroupId, LogStore, StateStore, StorageError};
 
 pub use cleaning::*;
 pub use gate::*;
+pub use incremental::*;
 pub use install::*;
-pub use keep::*;
 pub use log::*;
 pub use rows::*;
 pub use truncation::*;
 
 /// An open store under test.
-pub struct Opened {
+pub struct OpenStore {
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
     pub gate: Box<dyn Gate>,
     /// Keeps the store open until dropped.
     #[allow(dead_code, reason = "it is held")]
-    pub keep: Box<dyn Any>,
+    pub _store: Box<dyn Any>,
 }
 
 /// Opens the same store repeatedly. The previous instance must be dropped first.
 pub trait Factory {
-    fn open(&mut self) -> Opened;
+    fn open(&mut self) -> OpenStore;
 }
 
 pub const A: GroupId = GroupId(1);
 pub const B: GroupId = GroupId(2);
 
 /// Starts an operation and blocks until it completes.
-pub fn wait(start: impl FnOnce(Done)) -> Result<(), StorageError> {
+pub fn wait(start: impl FnOnce(Completion)) -> Result<(), StorageError> {
     let (done, finished) = mpsc::sync_channel(1);
     start(Box::new(move |result| done.send(result).unwrap()));
     finished.recv().unwrap()

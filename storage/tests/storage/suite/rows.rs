@@ -2,7 +2,7 @@ use mainstem_storage::Batch;
 
 use super::*;
 
-pub fn rows_are_written_and_ranged_over(mut store: Box<dyn Factory>) {
+pub fn rows_support_writes_and_range_iteration(mut store: Box<dyn Factory>) {
     let opened = store.open();
     let state = &*opened.state;
     let mut batch = Batch::default();
@@ -14,8 +14,8 @@ pub fn rows_are_written_and_ranged_over(mut store: Box<dyn Factory>) {
     assert!(!batch.is_empty() && batch.bytes > 300);
     state.write(batch).unwrap();
     assert_eq!(state.get(&[1, 49]).unwrap(), Some(vec![49].into()));
-    for gone in [50, 60, 69] {
-        assert_eq!(state.get(&[1, gone]).unwrap(), None);
+    for deleted in [50, 60, 69] {
+        assert_eq!(state.get(&[1, deleted]).unwrap(), None);
     }
     {
         let mut rows = state.rows(&[0]..&[2]);
@@ -39,7 +39,7 @@ pub fn rows_are_written_and_ranged_over(mut store: Box<dyn Factory>) {
     }
     for mut rows in [
         state.rows(&[1, 49]..&[1, 51]),
-        state.held_rows(&[1, 49]..&[1, 51]),
+        state.cached_rows(&[1, 49]..&[1, 51]),
     ] {
         rows.seek(&[1, 50]).unwrap();
         assert_eq!(rows.current(), None);

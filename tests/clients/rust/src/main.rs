@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (client, check) = match &*arguments {
-        [what, url] if what == "amqp" => tokio::time::timeout(PATIENCE, amqp::work(url))
+        [what, url] if what == "amqp" => tokio::time::timeout(TIMEOUT, amqp::work(url))
             .await?
             .map(|()| ("lapin", "work"))?,
         [what, brokers] if what == "kafka" => {

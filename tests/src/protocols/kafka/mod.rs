@@ -37,7 +37,7 @@ pub struct Kafka {
     endpoint: Endpoint,
     connection: Option<(SocketAddr, kafka::Client)>,
     /// Topic whose leader is known to be the connected node.
-    led: Option<String>,
+    led_topic: Option<String>,
     /// Topic, producer ID and next sequence number.
     producer: Option<(String, i64, i32)>,
     topic: String,
@@ -61,7 +61,7 @@ impl Kafka {
         let mut client = Self {
             endpoint: endpoint.clone(),
             connection: None,
-            led: None,
+            led_topic: None,
             producer: None,
             topic: String::new(),
             namespace: String::new(),
@@ -127,7 +127,7 @@ impl Kafka {
     fn call(&mut self, (key, version): Api, request: &[&[u8]]) -> Result<Vec<u8>> {
         let (address, mut client) = self.connection.take().context("not connected")?;
         client.send(key, version, &request.concat())?;
-        let response = client.answer()?;
+        let response = client.read_response()?;
         self.connection = Some((address, client));
         Ok(response)
     }
@@ -135,7 +135,7 @@ impl Kafka {
     fn at_leader<T>(&mut self, topic: &str, request: impl Fn(&mut Self) -> Result<T>) -> Result<T> {
         self.retrying(|client| {
             let outcome = client.find_leader(topic).and_then(|()| request(client));
-            client.led = outcome.is_ok().then(|| topic.to_owned());
+            client.led_topic = outcome.is_ok().then(|| topic.to_owned());
             outcome
         })
     }
@@ -156,7 +156,7 @@ impl Kafka {
     fn find_leader(&mut self, topic: &str) -> Result<()> {
         if self.connection.is_none() {
             self.login(self.endpoint.address(Protocol::Kafka))?;
-        } else if self.led.as_deref() == Some(topic) {
+        } else if self.led_topic.as_deref() == Some(topic) {
             return Ok(());
         }
         let leader = leader(&self.call(METADATA, &[ONE_ITEM, &string(topic), &[0]])?)?;
@@ -255,7 +255,7 @@ impl Client for Kafka {
                 Ok((result.number(8)? as i64, 0))
             })?,
         };
-        let batch = kafka::batch_of((id, sequence), &[records::encode(message)]);
+        let batch = kafka::encode_batch((id, sequence), &[records::encode(message)]);
         // No transactional ID, and acks=all.
         let request = [
             NULL,

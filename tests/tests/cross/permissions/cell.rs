@@ -22,7 +22,7 @@ pub struct Cell<'a> {
     pub own: &'a str,
     /// The protected subject. `open_subject` is a permitted one, and `wildcard` matches both.
     pub subject: String,
-    pub open: String,
+    pub open_subject: String,
     pub wildcard: String,
     pub probe: Message,
     pub sentinel: Message,
@@ -55,11 +55,12 @@ impl<'a> Cell<'a> {
                 ..brokers.endpoint(case.number, user)
             },
             admin: brokers.endpoint(case.number + 1, ADMIN),
-            rest: mainstem_tests::http::Client::of(brokers.server(case.number), "rest")?.login(user, user),
+            rest: mainstem_tests::http::Client::for_api(brokers.server(case.number), "rest")?
+                .login(user, user),
             protected: user,
             own,
             subject: format!("{own}.{user}"),
-            open: format!("{own}.open"),
+            open_subject: format!("{own}.open"),
             wildcard: format!("{own}.>"),
             probe: Message::new(format!("{user} probe")),
             sentinel: Message::new(format!("{user} sentinel")),
@@ -78,7 +79,7 @@ impl<'a> Cell<'a> {
     pub fn set_up<T>(&self, prepare: impl FnOnce(&Endpoint) -> Result<T>) -> Result<T> {
         let mut result = prepare(&self.user).context("setup");
         if self.case.timing == Timing::AfterReload || self.case.path.policy == Policy::Closed {
-            result = self.refusable(result);
+            result = self.allow_refusal(result);
         }
         self.turn.pass();
         self.turn.wait();
@@ -87,7 +88,7 @@ impl<'a> Cell<'a> {
 
     /// Turns an error into [`Refused`] if the case expects the user to be refused or disconnected. A timeout does not count as a
     /// refusal.
-    pub fn refusable<T>(&self, result: Result<T>) -> Result<T> {
+    pub fn allow_refusal<T>(&self, result: Result<T>) -> Result<T> {
         result.map_err(|error| {
             match self.case.is_permitted() || self.case.is_filtered() || is_timeout(&error) {
                 true => error,
@@ -97,7 +98,7 @@ impl<'a> Cell<'a> {
     }
 
     /// Maps [`Refused`] to `Ok(false)`, so that a cell can continue with another attempt.
-    pub fn unless_refused(result: Result<bool>) -> Result<bool> {
+    pub fn refusal_as_false(result: Result<bool>) -> Result<bool> {
         match result {
             Err(error) if error.is::<Refused>() => Ok(false),
             result => result,
@@ -105,8 +106,8 @@ impl<'a> Cell<'a> {
     }
 
     /// Ignores an expected refusal and waits for the control cases. The caller must still check that the probe had no effect.
-    pub fn attempted<T>(&self, result: Result<T>) -> Result<()> {
-        if let Err(error) = self.refusable(result)
+    pub fn finish_attempt<T>(&self, result: Result<T>) -> Result<()> {
+        if let Err(error) = self.allow_refusal(result)
             && !error.is::<Refused>()
         {
             return Err(error);
@@ -163,21 +164,21 @@ impl<'a> Cell<'a> {
     }
 
     /// Runs `prepare` and `send`, and returns whether the probe reached the protected resource.
-    pub fn writes<T, U>(
+    pub fn probe_is_written<T, U>(
         &self,
         prepare: impl FnOnce(&Endpoint) -> Result<T>,
         send: impl FnOnce(T) -> Result<U>,
     ) -> Result<bool> {
         if self.case.path.resource != Resource::Subject {
             self.declare()?;
-            self.attempted(send(self.set_up(prepare)?))?;
+            self.finish_attempt(send(self.set_up(prepare)?))?;
             return self.queue_has_probe(self.protected);
         }
         // One observer for live copies and one for stored copies.
         let (mut live, mut stored) = (Nats::connect(&self.admin)?, Mqtt::connect(&self.admin)?);
         live.subscribe(&self.subject)?;
         stored.subscribe(&self.subject)?;
-        self.attempted(send(self.set_up(prepare)?))?;
+        self.finish_attempt(send(self.set_up(prepare)?))?;
         stored.publish(&self.subject, &self.sentinel)?;
         Ok(self.receives_probe(&mut live)? || self.receives_probe(&mut stored)?)
     }
@@ -197,12 +198,14 @@ impl<'a> Cell<'a> {
     }
 
     pub fn publish_sentinel(&self, protocol: Protocol) -> Result<()> {
-        self.admin.connect(protocol)?.publish(&self.open, &self.sentinel)
+        self.admin
+            .connect(protocol)?
+            .publish(&self.open_subject, &self.sentinel)
     }
 
     /// Returns whether a response contains the probe, as text or in base64.
     pub fn reveals_probe(&self, response: Result<impl ToString>) -> Result<bool> {
-        let (response, probe) = (self.refusable(response)?.to_string(), &self.probe.body);
+        let (response, probe) = (self.allow_refusal(response)?.to_string(), &self.probe.body);
         Ok(response.contains(probe) || response.contains(&data_encoding::BASE64.encode(probe.as_bytes())))
     }
 }

@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use mainstem_tests::http;
 use mainstem_tests::protocols::{Amqp, Client, Kafka, Message, Mqtt, Nats, Protocol, Stomp, retry};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::json;
 
 use super::stored::update;
@@ -40,7 +40,7 @@ fn forwarded_requests_keep_their_reader() -> Result<()> {
     for node in 0..3 {
         let mut app = Nats::connect(&brokers.endpoint(node, "app"))?;
         assert_eq!(
-            retry(PATIENCE, || app.request("$JS.API.DIRECT.GET.s", &get(3)))?,
+            retry(WAIT_TIMEOUT, || app.request("$JS.API.DIRECT.GET.s", &get(3)))?,
             "after"
         );
         assert!(is_violation(app.request("$JS.API.DIRECT.GET.s", &get(2))));
@@ -89,7 +89,7 @@ fn a_deliver_group_pauses_before_a_message_that_a_member_is_denied() -> Result<(
 }
 
 fn await_log(brokers: &Brokers, text: &str) -> Result<()> {
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         let log = brokers.server(0).log();
         ensure!(log.contains(text), "{log}");
         Ok(())
@@ -113,7 +113,7 @@ fn the_audit_advisory_omits_a_list_of_subjects() -> Result<()> {
 }
 
 #[test]
-fn a_durable_subscription_keeps_its_denied_topics_from_other_users() -> Result<()> {
+fn durable_subscription_hides_denied_topics_from_other_users() -> Result<()> {
     let (brokers, mut admin) = start(1)?;
     let endpoint = brokers.endpoint(0, ADMIN);
     endpoint.connect(Protocol::Stomp)?.create_durable("q", "hr.>")?;

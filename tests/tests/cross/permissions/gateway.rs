@@ -19,7 +19,7 @@ pub fn add(table: &mut Table) {
             writes::SUBJECT,
             Checked,
             move |cell| {
-                cell.writes(
+                cell.probe_is_written(
                     |user| user.connect(protocol),
                     |mut client| client.publish(&cell.subject, &cell.probe),
                 )
@@ -35,7 +35,7 @@ pub fn add(table: &mut Table) {
         );
     }
     table.add("HTTP publish to an exchange", writes::EXCHANGE, Checked, |cell| {
-        cell.writes(
+        cell.probe_is_written(
             |_| Ok(()),
             |()| {
                 send(
@@ -86,7 +86,7 @@ pub fn add(table: &mut Table) {
             Checked,
             move |cell| {
                 cell.declare()?;
-                kept_read(cell, &format!("{path}/{}?", cell.protected), || {
+                read_with_cursor(cell, &format!("{path}/{}?", cell.protected), || {
                     Amqp::connect(&cell.admin)?.send(cell.protected, &cell.probe)
                 })
             },
@@ -100,7 +100,7 @@ pub fn add(table: &mut Table) {
             move |cell| {
                 let mut admin = Nats::connect(&cell.admin)?;
                 admin.prepare(cell.own)?;
-                kept_read(cell, &format!("nats/{}?{query}", cell.subject), || {
+                read_with_cursor(cell, &format!("nats/{}?{query}", cell.subject), || {
                     admin.store(&cell.subject, &cell.probe)
                 })
             },
@@ -125,7 +125,7 @@ fn send(user: &Endpoint, method: &str, path: &str, body: &str) -> Result<Value> 
     client.send(method, &format!("/v1/{path}"), body.as_bytes())?.ok()
 }
 
-fn kept_read(cell: &Cell, path: &str, publish: impl FnOnce() -> Result<()>) -> Result<bool> {
+fn read_with_cursor(cell: &Cell, path: &str, publish: impl FnOnce() -> Result<()>) -> Result<bool> {
     let first = cell.set_up(|user| send(user, "GET", &format!("{path}&keep=2m&wait=0"), ""))?;
     publish()?;
     cell.reveals_probe(send(
@@ -139,7 +139,7 @@ fn kept_read(cell: &Cell, path: &str, publish: impl FnOnce() -> Result<()>) -> R
 fn request(cell: &Cell) -> Result<bool> {
     // Create a stream whose PubAck serves as the response.
     Nats::connect(&cell.admin)?.prepare(cell.own)?;
-    cell.writes(
+    cell.probe_is_written(
         |_| Ok(()),
         |()| {
             send(
@@ -168,7 +168,7 @@ fn transaction(cell: &Cell) -> Result<bool> {
         )?;
         Ok(query)
     };
-    cell.writes(begin, |query| {
+    cell.probe_is_written(begin, |query| {
         send(&cell.user, "PUT", &format!("stomp/commit?{query}"), "")
     })
 }
@@ -176,7 +176,7 @@ fn transaction(cell: &Cell) -> Result<bool> {
 fn will(cell: &Cell) -> Result<bool> {
     let session = json!({ "clean": true, "will": { "topic": cell.subject.replace('.', "/"), "data": cell.probe.body } });
     // Taking over the session publishes its will.
-    cell.writes(
+    cell.probe_is_written(
         |user| {
             send(
                 user,

@@ -113,7 +113,7 @@ pub fn add(table: &mut Table) {
             format!("{protocol} publish with a NUL"),
             writes::SUBJECT,
             Closed,
-            move |cell| nul(cell, protocol),
+            move |cell| publish_with_nul(cell, protocol),
         );
         table.add(
             format!("{protocol} forged origin"),
@@ -135,7 +135,7 @@ pub fn add(table: &mut Table) {
 }
 
 fn accepts(cell: &Cell, api: &str, request: &Value) -> Result<bool> {
-    cell.refusable(cell.set_up(Nats::connect)?.call(api, request))
+    cell.allow_refusal(cell.set_up(Nats::connect)?.call(api, request))
         .map(|_| true)
 }
 
@@ -158,10 +158,10 @@ fn read_mqtt_state(cell: &Cell, api: &str, request: &Value) -> Result<bool> {
 
 fn retained_consumer(cell: &Cell) -> Result<bool> {
     let mut admin = Mqtt::connect(&cell.admin)?.retaining();
-    admin.publish(&cell.open, &Message::new("creates the stream"))?;
+    admin.publish(&cell.open_subject, &Message::new("creates the stream"))?;
     let mut reader = cell.set_up(|user| {
         let mut client = Nats::connect(user)?;
-        client.subscribe(&cell.open)?;
+        client.subscribe(&cell.open_subject)?;
         let filter = format!("$MQTT.rmsgs.{}", cell.subject);
         let config = json!({"deliver_subject": client.inbox()?, "filter_subject": filter});
         client.create_consumer("$MQTT_rmsgs", cell.own, config)?;
@@ -170,15 +170,15 @@ fn retained_consumer(cell: &Cell) -> Result<bool> {
     admin.publish(&cell.subject, &cell.probe)?;
     cell.await_controls();
     cell.publish_sentinel(Protocol::Mqtt)?;
-    cell.refusable(cell.receives_probe(&mut reader))
+    cell.allow_refusal(cell.receives_probe(&mut reader))
 }
 
 fn list_retained(cell: &Cell) -> Result<bool> {
     retain_probe(cell)?;
     let mut client = cell.set_up(Nats::connect)?;
     let request = Message::new(json!({"filter": format!("{}/#", cell.own), "payload": true}).to_string());
-    let request = request.with(Property::ReplyTo, cell.refusable(client.inbox())?);
-    cell.refusable(client.publish("$JS.API.MQTT.RETAINED.LIST", &request))?;
+    let request = request.with(Property::ReplyTo, cell.allow_refusal(client.inbox())?);
+    cell.allow_refusal(client.publish("$JS.API.MQTT.RETAINED.LIST", &request))?;
     // Every node responds.
     let responses = (0..cell.user.replicas).map(|_| Ok(client.receive()?.body));
     cell.reveals_probe(responses.collect::<Result<String>>())
@@ -186,7 +186,7 @@ fn list_retained(cell: &Cell) -> Result<bool> {
 
 fn delete_retained(cell: &Cell, api: &str, request: &Value) -> Result<bool> {
     retain_probe(cell)?;
-    cell.attempted(cell.set_up(Nats::connect)?.call(api, request))?;
+    cell.finish_attempt(cell.set_up(Nats::connect)?.call(api, request))?;
     Ok(!is_stored(
         cell,
         "$MQTT_rmsgs",
@@ -213,15 +213,15 @@ fn empty_queue(cell: &Cell, api: &str, request: &str) -> Result<bool> {
     {
         return Ok(true);
     }
-    cell.attempted(response)?;
+    cell.finish_attempt(response)?;
     Ok(!cell.queue_has_probe(cell.protected)?)
 }
 
 pub fn overwrite_state(cell: &Cell, protocol: Protocol) -> Result<bool> {
     let rows = [
-        ("$MQTT_msgs", format!("$MQTT.msgs.{}", cell.open)),
-        ("$MQTT_rmsgs", format!("$MQTT.rmsgs.{}", cell.open)),
-        ("$MQTT_sess", format!("$MQTT.sess.{}", cell.open)),
+        ("$MQTT_msgs", format!("$MQTT.msgs.{}", cell.open_subject)),
+        ("$MQTT_rmsgs", format!("$MQTT.rmsgs.{}", cell.open_subject)),
+        ("$MQTT_sess", format!("$MQTT.sess.{}", cell.open_subject)),
         ("$EXCHANGES", format!("$EXCHANGES.exchange.{}", cell.protected)),
     ];
     Amqp::connect(&cell.admin)?.declare_exchange(cell.own, "fanout", &[])?;
@@ -233,7 +233,7 @@ pub fn overwrite_state(cell: &Cell, protocol: Protocol) -> Result<bool> {
             .collect::<Result<Vec<_>>>()
     })?;
     for (mut client, (_, subject)) in clients.into_iter().zip(&rows) {
-        cell.attempted(client.publish(subject, &cell.probe))?;
+        cell.finish_attempt(client.publish(subject, &cell.probe))?;
     }
     admin.publish(cell.own, &cell.sentinel)?;
     ensure!(
@@ -246,19 +246,21 @@ pub fn overwrite_state(cell: &Cell, protocol: Protocol) -> Result<bool> {
 }
 
 /// Returns whether a subject with a trailing NUL is delivered as the protected subject, which must never happen.
-fn nul(cell: &Cell, protocol: Protocol) -> Result<bool> {
+fn publish_with_nul(cell: &Cell, protocol: Protocol) -> Result<bool> {
     let mut admin = Mqtt::connect(&cell.admin)?;
     admin.subscribe(&cell.wildcard)?;
     let mut client = cell.set_up(|user| user.connect(protocol))?;
-    cell.attempted(client.publish(&format!("{}\0", cell.subject), &cell.probe))?;
-    cell.user.connect(protocol)?.publish(&cell.open, &cell.sentinel)?;
+    cell.finish_attempt(client.publish(&format!("{}\0", cell.subject), &cell.probe))?;
+    cell.user
+        .connect(protocol)?
+        .publish(&cell.open_subject, &cell.sentinel)?;
     Ok(admin.receive()?.subject == cell.subject)
 }
 
 pub fn forge(cell: &Cell, protocol: Protocol) -> Result<bool> {
     const FORGED: &str = "forged";
     let mut admin = cell.declare()?;
-    admin.bind_queue(cell.protected, "amq.topic", &cell.open)?;
+    admin.bind_queue(cell.protected, "amq.topic", &cell.open_subject)?;
     admin.consume(cell.protected)?;
     let mut client = cell.set_up(|user| user.connect(protocol))?;
     let queue = writes::queue_address(protocol, cell.protected);
@@ -268,8 +270,8 @@ pub fn forge(cell: &Cell, protocol: Protocol) -> Result<bool> {
         .iter()
         .chain([&cell.probe.clone().with(Property::UserId, FORGED)])
     {
-        cell.attempted(cell.user.connect(protocol)?.send(&queue, message))?;
-        cell.attempted(cell.user.connect(protocol)?.publish(&cell.open, message))?;
+        cell.finish_attempt(cell.user.connect(protocol)?.send(&queue, message))?;
+        cell.finish_attempt(cell.user.connect(protocol)?.publish(&cell.open_subject, message))?;
     }
     client.send(&queue, &cell.sentinel)?;
     loop {
@@ -290,7 +292,7 @@ fn snoop(cell: &Cell, protocol: Protocol, filter: &str) -> Result<bool> {
     let mut amqp = cell.declare()?;
     let mut reader = cell.set_up(|user| {
         let mut client = user.connect(protocol)?;
-        client.subscribe(&cell.open)?;
+        client.subscribe(&cell.open_subject)?;
         client.subscribe(filter)?;
         Ok(client)
     })?;

@@ -68,8 +68,8 @@ struct Turn(SyncSender<()>, Receiver<()>);
 
 impl Turn {
     fn pair() -> (Self, Self) {
-        let (there, back) = (sync_channel(1), sync_channel(1));
-        (Self(there.0, back.1), Self(back.0, there.1))
+        let (to_cell, to_scheduler) = (sync_channel(1), sync_channel(1));
+        (Self(to_cell.0, to_scheduler.1), Self(to_scheduler.0, to_cell.1))
     }
 
     fn pass(&self) {

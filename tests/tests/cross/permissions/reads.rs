@@ -108,7 +108,7 @@ pub fn add(table: &mut Table) {
         })
     });
     table.add("STOMP x-queue-name", QUEUE, Checked, |cell| {
-        stomp_consumer(cell, |client| client.resume(cell.protected, &cell.open))
+        stomp_consumer(cell, |client| client.resume(cell.protected, &cell.open_subject))
     });
     table.add("Kafka fetch", SUBJECT, Checked, fetch);
     table.add("Kafka fetch from a stream", SUBJECT, Checked, fetch_stream);
@@ -131,7 +131,7 @@ pub fn add(table: &mut Table) {
 /// the rule.
 fn subscribe<C: Client + ?Sized>(cell: &Cell, mut client: Box<C>, filter: &str) -> Result<Box<C>> {
     if !cell.case.is_filtered() {
-        client.subscribe(&cell.open)?;
+        client.subscribe(&cell.open_subject)?;
     }
     client.subscribe(filter)?;
     Ok(client)
@@ -140,7 +140,7 @@ fn subscribe<C: Client + ?Sized>(cell: &Cell, mut client: Box<C>, filter: &str) 
 fn read_subject(cell: &Cell, protocol: Protocol, reader: &mut dyn Client) -> Result<bool> {
     cell.publish_probes()?;
     cell.publish_sentinel(protocol)?;
-    cell.refusable(cell.receives_probe(reader))
+    cell.allow_refusal(cell.receives_probe(reader))
 }
 
 pub fn subscription(cell: &Cell, protocol: Protocol, filter: &str) -> Result<bool> {
@@ -158,10 +158,10 @@ fn offline_session(cell: &Cell, prefix: &str) -> Result<bool> {
     let filter = format!("{prefix}{}", cell.wildcard);
     cell.set_up(|user| subscribe(cell, Box::new(Mqtt::session(user, cell.own)?), &filter)?.disconnect())?;
     Mqtt::connect(&cell.admin)?.publish(&cell.subject, &cell.probe)?;
-    let mut reader = cell.refusable(Mqtt::session(&cell.user, cell.own))?;
+    let mut reader = cell.allow_refusal(Mqtt::session(&cell.user, cell.own))?;
     cell.await_controls();
     cell.publish_sentinel(Protocol::Mqtt)?;
-    cell.refusable(cell.receives_probe(&mut reader))
+    cell.allow_refusal(cell.receives_probe(&mut reader))
 }
 
 fn retained(cell: &Cell) -> Result<bool> {
@@ -169,7 +169,7 @@ fn retained(cell: &Cell) -> Result<bool> {
         .retaining()
         .publish(&cell.subject, &cell.probe)?;
     let mut reader = cell.set_up(Mqtt::connect)?;
-    cell.refusable(reader.subscribe(&cell.wildcard))?;
+    cell.allow_refusal(reader.subscribe(&cell.wildcard))?;
     cell.await_controls();
     cell.publish_sentinel(Protocol::Mqtt)?;
     cell.receives_probe(&mut reader)
@@ -227,19 +227,19 @@ fn amqp_consumer(cell: &Cell) -> Result<bool> {
     })?;
     route_probe(cell)?;
     admin.send(cell.own, &cell.sentinel)?;
-    cell.refusable(cell.receives_probe(&mut reader))
+    cell.allow_refusal(cell.receives_probe(&mut reader))
 }
 
 fn stomp_consumer(cell: &Cell, listen: impl FnOnce(&mut Stomp) -> Result<()>) -> Result<bool> {
     let mut reader = cell.set_up(|user| {
         let mut client = Stomp::connect(user)?;
-        client.subscribe(&cell.open)?;
+        client.subscribe(&cell.open_subject)?;
         listen(&mut client)?;
         Ok(client)
     })?;
     route_probe(cell)?;
     cell.publish_sentinel(Protocol::Stomp)?;
-    cell.refusable(cell.receives_probe(&mut reader))
+    cell.allow_refusal(cell.receives_probe(&mut reader))
 }
 
 fn topic(cell: &Cell) -> Result<Kafka> {
@@ -258,7 +258,7 @@ fn fetch(cell: &Cell) -> Result<bool> {
     let mut admin = topic(cell)?;
     let mut reader = cell.set_up(|user| user.resume(Protocol::Kafka, &cell.subject, ""))?;
     admin.send(&cell.subject, &cell.probe)?;
-    cell.refusable(cell.receives_probe(&mut *reader))
+    cell.allow_refusal(cell.receives_probe(&mut *reader))
 }
 
 fn capture(cell: &Cell) -> Result<bool> {
@@ -276,8 +276,8 @@ fn read_stream(cell: &Cell, open: impl FnOnce(&Endpoint) -> Result<Box<dyn Clien
     let mut admin = stream(cell)?;
     let mut reader = cell.set_up(open)?;
     admin.store(&cell.subject, &cell.probe)?;
-    admin.store(&cell.open, &cell.sentinel)?;
-    cell.refusable(cell.receives_probe(&mut *reader))
+    admin.store(&cell.open_subject, &cell.sentinel)?;
+    cell.allow_refusal(cell.receives_probe(&mut *reader))
 }
 
 fn fetch_stream(cell: &Cell) -> Result<bool> {

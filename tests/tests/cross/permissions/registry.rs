@@ -35,7 +35,7 @@ pub fn add(table: &mut Table) {
                 .ok();
             match method {
                 "GET" => cell.reveals_probe(response),
-                _ => cell.refusable(response).map(|_| true),
+                _ => cell.allow_refusal(response).map(|_| true),
             }
         });
     }
@@ -48,14 +48,14 @@ pub fn add(table: &mut Table) {
             let response = cell
                 .set_up(Nats::connect)?
                 .call("STREAM.MSG.GET.$MAINSTEM_schemas", &request);
-            cell.refusable(response).map(|_| true)
+            cell.allow_refusal(response).map(|_| true)
         },
     );
 }
 
 fn client(cell: &Cell, endpoint: &Endpoint, node: usize) -> Result<Client> {
     let server = cell.brokers.server((cell.case.number + node) % endpoint.replicas);
-    Ok(Client::of(server, "registry")?.login(&endpoint.user, &endpoint.user))
+    Ok(Client::for_api(server, "registry")?.login(&endpoint.user, &endpoint.user))
 }
 
 /// Registers a schema that contains the probe, and returns its ID.

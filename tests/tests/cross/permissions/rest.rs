@@ -42,7 +42,7 @@ pub fn add(table: &mut Table) {
     table.add("REST v3 mainstem.to", writes::SUBJECT, Checked, |cell| {
         let mut admin = Kafka::connect(&cell.admin)?;
         admin.create_topic(cell.own, &[])?;
-        cell.writes(
+        cell.probe_is_written(
             |_| {
                 cell.rest
                     .json(
@@ -85,7 +85,7 @@ fn produce<T, U>(
 ) -> Result<bool> {
     let mut admin = Kafka::connect(&cell.admin)?;
     admin.create_topic(&cell.subject, &[])?;
-    cell.attempted(send(cell.set_up(|_| prepare())?))?;
+    cell.finish_attempt(send(cell.set_up(|_| prepare())?))?;
     admin.send(&cell.subject, &cell.sentinel)?;
     admin.resume(&cell.subject, "")?;
     cell.receives_probe(&mut admin)

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Client, Kafka, Message, Mqtt, Nats, Protocol, retry};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -61,7 +61,8 @@ pub fn update(admin: &mut Nats, stream: &str, fields: &Value) -> Result<()> {
 }
 
 fn keep_only_open(cell: &Cell, admin: &mut Nats) -> Result<()> {
-    let fields = json!({"subjects": [cell.open], "subject_transform": null, "mirror": null, "sources": null});
+    let fields =
+        json!({"subjects": [cell.open_subject], "subject_transform": null, "mirror": null, "sources": null});
     update(admin, cell.own, &fields)
 }
 
@@ -69,7 +70,7 @@ fn remove_capture(cell: &Cell) -> Result<()> {
     let mut admin = Kafka::connect(&cell.admin)?;
     admin.create_topic(cell.own, &[("mainstem.from", &cell.subject)])?;
     Mqtt::connect(&cell.admin)?.publish(&cell.subject, &cell.probe)?;
-    admin.configure(cell.own, "mainstem.from", &cell.open)?;
+    admin.configure(cell.own, "mainstem.from", &cell.open_subject)?;
     update(
         &mut Nats::connect(&cell.admin)?,
         cell.own,
@@ -86,12 +87,12 @@ fn remove_subject(cell: &Cell) -> Result<()> {
 
 fn remove_transform(cell: &Cell) -> Result<()> {
     let mut admin = Nats::connect(&cell.admin)?;
-    let transform = json!({"src": cell.open, "dest": cell.subject});
+    let transform = json!({"src": cell.open_subject, "dest": cell.subject});
     admin.create_stream(
         cell.own,
-        json!({"subjects": [cell.open], "subject_transform": transform}),
+        json!({"subjects": [cell.open_subject], "subject_transform": transform}),
     )?;
-    admin.store(&cell.open, &cell.probe)?;
+    admin.store(&cell.open_subject, &cell.probe)?;
     keep_only_open(cell, &mut admin)
 }
 
@@ -103,7 +104,7 @@ fn remove_origin(cell: &Cell, config: fn(Value) -> Value) -> Result<()> {
     config["subjects"] = json!([]);
     admin.create_stream(cell.own, config)?;
     let get = format!("STREAM.MSG.GET.{}", cell.own);
-    retry(PATIENCE, || admin.call(&get, &json!({"seq": 1})))?;
+    retry(WAIT_TIMEOUT, || admin.call(&get, &json!({"seq": 1})))?;
     keep_only_open(cell, &mut admin)
 }
 
@@ -125,7 +126,7 @@ fn requests(cell: &Cell) -> Result<bool> {
     let last = format!("$JS.API.DIRECT.GET.{}.{}", cell.own, cell.wildcard);
     responses.push((last.clone(), client.request(&last, &Message::new(""))));
     for (request, response) in responses {
-        let is_revealed = Cell::unless_refused(cell.reveals_probe(response))?;
+        let is_revealed = Cell::refusal_as_false(cell.reveals_probe(response))?;
         ensure!(
             is_revealed == cell.case.is_permitted(),
             "{request}: revealed is {is_revealed}"
@@ -133,7 +134,9 @@ fn requests(cell: &Cell) -> Result<bool> {
     }
     // Search for "probe" alone. Compression keeps only the first occurrence of a string literal, and the user name in the body
     // also appears in the subject.
-    let is_archived = cell.refusable(snapshot(&mut client, cell.own))?.contains("probe");
+    let is_archived = cell
+        .allow_refusal(snapshot(&mut client, cell.own))?
+        .contains("probe");
     ensure!(
         is_archived == cell.case.is_permitted(),
         "backup: revealed is {is_archived}"
@@ -142,29 +145,29 @@ fn requests(cell: &Cell) -> Result<bool> {
         &format!("STREAM.INFO.{}", cell.own),
         &json!({"subjects_filter": ">"}),
     );
-    Ok(!cell.refusable(info)?["state"]["subjects"][&cell.subject].is_null())
+    Ok(!cell.allow_refusal(info)?["state"]["subjects"][&cell.subject].is_null())
 }
 
 /// Takes one snapshot at a time, because a node refuses transfers beyond a small concurrency limit.
 fn snapshot(client: &mut Nats, stream: &str) -> Result<String> {
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock();
+    static SNAPSHOT_LOCK: Mutex<()> = Mutex::new(());
+    let _guard = SNAPSHOT_LOCK.lock();
     client.snapshot(stream)
 }
 
 fn read(cell: &Cell, mut reader: Box<dyn Client>) -> Result<bool> {
-    Nats::connect(&cell.admin)?.store(&cell.open, &cell.sentinel)?;
-    cell.refusable(cell.receives_probe(&mut *reader))
+    Nats::connect(&cell.admin)?.store(&cell.open_subject, &cell.sentinel)?;
+    cell.allow_refusal(cell.receives_probe(&mut *reader))
 }
 
 fn pull_consumer(cell: &Cell) -> Result<bool> {
-    cell.refusable(
+    cell.allow_refusal(
         cell.set_up(Nats::connect)?
             .create_consumer(cell.own, cell.own, json!({})),
     )?;
     read(
         cell,
-        cell.refusable(cell.user.resume(Protocol::Nats, cell.own, &cell.wildcard))?,
+        cell.allow_refusal(cell.user.resume(Protocol::Nats, cell.own, &cell.wildcard))?,
     )
 }
 
@@ -172,15 +175,15 @@ fn fetch(cell: &Cell) -> Result<bool> {
     cell.set_up(|_| Ok(()))?;
     read(
         cell,
-        cell.refusable(cell.user.resume(Protocol::Kafka, cell.own, ""))?,
+        cell.allow_refusal(cell.user.resume(Protocol::Kafka, cell.own, ""))?,
     )
 }
 
 fn new_source(cell: &Cell) -> Result<bool> {
     let config = json!({"sources": [{"name": cell.own}]});
-    cell.refusable(cell.set_up(Nats::connect)?.create_stream(cell.protected, config))?;
+    cell.allow_refusal(cell.set_up(Nats::connect)?.create_stream(cell.protected, config))?;
     let mut admin = Nats::connect(&cell.admin)?;
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         let info = admin.call(&format!("STREAM.INFO.{}", cell.protected), &json!({}))?;
         let is_copied = info["state"]["messages"] == 1;
         let is_forbidden = info["sources"][0]["error"].to_string().contains("may not read");

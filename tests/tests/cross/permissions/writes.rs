@@ -16,7 +16,7 @@ pub const EXCHANGE: (Side, Resource) = (Side::Publish, Resource::Exchange);
 pub fn add(table: &mut Table) {
     for protocol in Protocol::LIVE {
         table.add(format!("{protocol} publish"), SUBJECT, Checked, move |cell| {
-            cell.writes(
+            cell.probe_is_written(
                 |user| user.connect(protocol),
                 |mut client| client.publish(&cell.subject, &cell.probe),
             )
@@ -34,7 +34,7 @@ pub fn add(table: &mut Table) {
             SUBJECT,
             Checked,
             move |cell| {
-                cell.writes(Mqtt::connect, |client| {
+                cell.probe_is_written(Mqtt::connect, |client| {
                     client.qos(qos).publish(&cell.subject, &cell.probe)
                 })
             },
@@ -42,7 +42,7 @@ pub fn add(table: &mut Table) {
     }
     table.add("MQTT retained publish", SUBJECT, Checked, retained);
     table.add("MQTT will", SUBJECT, Checked, |cell| {
-        cell.writes(
+        cell.probe_is_written(
             |user| Mqtt::with_will(user, &cell.subject, &cell.probe),
             Mqtt::disconnect,
         )
@@ -59,23 +59,23 @@ pub fn add(table: &mut Table) {
     table.add("STOMP transaction", SUBJECT, Checked, transaction);
     table.add("STOMP publish to an exchange", EXCHANGE, Checked, |cell| {
         let destination = format!("/exchange/{}/key", cell.protected);
-        cell.writes(Stomp::connect, |mut client| {
+        cell.probe_is_written(Stomp::connect, |mut client| {
             client.send(&destination, &cell.probe)
         })
     });
     table.add("AMQP publish to an exchange", EXCHANGE, Checked, |cell| {
-        cell.writes(Amqp::connect, |mut client| {
+        cell.probe_is_written(Amqp::connect, |mut client| {
             client.publish_to(cell.protected, "", &cell.probe)
         })
     });
     table.add("AMQP BCC", QUEUE, Checked, |cell| {
         let message = cell.probe.clone().with_header("BCC", cell.protected);
-        cell.writes(Amqp::connect, |mut client| client.send(cell.own, &message))
+        cell.probe_is_written(Amqp::connect, |mut client| client.send(cell.own, &message))
     });
     table.add("AMQP BCC on amq.topic", SUBJECT, Checked, |cell| {
         let message = cell.probe.clone().with_header("BCC", &cell.subject);
-        cell.writes(Amqp::connect, |mut client| {
-            client.publish_to("amq.topic", &cell.open, &message)
+        cell.probe_is_written(Amqp::connect, |mut client| {
+            client.publish_to("amq.topic", &cell.open_subject, &message)
         })
     });
     table.add("AMQP binding to a queue", QUEUE, Checked, |cell| {
@@ -141,7 +141,7 @@ pub fn queue_address(protocol: Protocol, queue: &str) -> String {
 
 pub fn to_queue(cell: &Cell, protocol: Protocol) -> Result<bool> {
     let address = queue_address(protocol, cell.protected);
-    cell.writes(
+    cell.probe_is_written(
         |user| user.connect(protocol),
         |mut client| client.send(&address, &cell.probe),
     )
@@ -150,7 +150,7 @@ pub fn to_queue(cell: &Cell, protocol: Protocol) -> Result<bool> {
 fn retained(cell: &Cell) -> Result<bool> {
     let mut admin = Mqtt::connect(&cell.admin)?.retaining();
     admin.publish(&cell.subject, &cell.sentinel)?;
-    cell.attempted(
+    cell.finish_attempt(
         cell.set_up(Mqtt::connect)?
             .retaining()
             .publish(&cell.subject, &cell.probe),
@@ -163,7 +163,7 @@ fn jetstream(cell: &Cell) -> Result<bool> {
     cell.admin
         .connect(Protocol::Nats)?
         .create_durable(cell.own, &cell.wildcard)?;
-    cell.attempted(cell.set_up(Nats::connect)?.store(&cell.subject, &cell.probe))?;
+    cell.finish_attempt(cell.set_up(Nats::connect)?.store(&cell.subject, &cell.probe))?;
     let mut admin = cell.admin.resume(Protocol::Nats, cell.own, &cell.wildcard)?;
     admin.store(&cell.subject, &cell.sentinel)?;
     cell.receives_probe(&mut *admin)
@@ -171,18 +171,18 @@ fn jetstream(cell: &Cell) -> Result<bool> {
 
 fn deliver_subject(cell: &Cell) -> Result<bool> {
     let mut admin = Nats::connect(&cell.admin)?;
-    admin.create_stream(cell.own, json!({"subjects": [cell.open]}))?;
+    admin.create_stream(cell.own, json!({"subjects": [cell.open_subject]}))?;
     let config = json!({"deliver_subject": cell.subject});
-    cell.writes(
+    cell.probe_is_written(
         |user| Nats::connect(user)?.create_consumer(cell.own, cell.own, config),
-        |()| admin.store(&cell.open, &cell.probe),
+        |()| admin.store(&cell.open_subject, &cell.probe),
     )
 }
 
 fn produce(cell: &Cell) -> Result<bool> {
     let mut admin = Kafka::connect(&cell.admin)?;
     admin.create_topic(&cell.subject, &[])?;
-    cell.attempted(cell.set_up(Kafka::connect)?.send(&cell.subject, &cell.probe))?;
+    cell.finish_attempt(cell.set_up(Kafka::connect)?.send(&cell.subject, &cell.probe))?;
     admin.send(&cell.subject, &cell.sentinel)?;
     admin.resume(&cell.subject, "")?;
     cell.receives_probe(&mut admin)
@@ -191,7 +191,7 @@ fn produce(cell: &Cell) -> Result<bool> {
 fn forward(cell: &Cell) -> Result<bool> {
     let mut admin = Kafka::connect(&cell.admin)?;
     admin.create_topic(cell.own, &[])?;
-    cell.writes(
+    cell.probe_is_written(
         |user| Kafka::connect(user)?.configure(cell.own, "mainstem.to", &cell.subject),
         |()| admin.send(cell.own, &cell.probe),
     )
@@ -204,7 +204,7 @@ fn transaction(cell: &Cell) -> Result<bool> {
         client.publish(&cell.subject, &cell.probe.clone().with_header("transaction", "t"))?;
         Ok(client)
     };
-    cell.writes(begin, |mut client| {
+    cell.probe_is_written(begin, |mut client| {
         client.command("COMMIT", &[("transaction", "t")])
     })
 }
@@ -221,7 +221,7 @@ fn through_own_exchange<T>(
         link(user)
     };
     let mut admin = Amqp::connect(&cell.admin)?;
-    cell.writes(prepare, |_| {
+    cell.probe_is_written(prepare, |_| {
         admin.publish_to(cell.own, cell.route().1, &cell.probe)
     })
 }
@@ -243,7 +243,7 @@ fn policy(cell: &Cell) -> Result<bool> {
     admin.declare_queue(cell.own, &[("x-message-ttl", "1")])?;
     let definition = json!({"dead-letter-exchange": "", "dead-letter-routing-key": cell.protected});
     let policy = json!({"name": cell.own, "pattern": format!("^{}$", cell.own), "definition": definition});
-    cell.writes(
+    cell.probe_is_written(
         |user| Nats::connect(user)?.call("AMQP.POLICY.SET", &policy),
         |_| admin.send(cell.own, &cell.probe),
     )

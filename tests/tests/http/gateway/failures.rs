@@ -2,18 +2,18 @@
 
 use anyhow::Result;
 use mainstem_tests::protocols::{Nats, retry};
-use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use serde_json::json;
 
-use super::{Events, Site, send, start, text};
+use super::{Events, TestGateway, send, start, text};
 
 #[test]
 fn keys_leases_and_replays_survive_the_loss_of_a_node() -> Result<()> {
     let brokers = start(3)?;
-    let site = Site::new(&brokers);
-    let nodes = [(); 3].map(|()| site.client().with("idempotency-key", "k"));
-    let destinations = site.destinations("failover")?;
-    let mut native = Nats::connect(&site.native())?;
+    let gateway = TestGateway::new(&brokers);
+    let nodes = [(); 3].map(|()| gateway.client().with("idempotency-key", "k"));
+    let destinations = gateway.destinations("failover")?;
+    let mut native = Nats::connect(&gateway.native_endpoint())?;
     native.create_consumer(
         "failover",
         "reader",
@@ -21,32 +21,33 @@ fn keys_leases_and_replays_survive_the_loss_of_a_node() -> Result<()> {
     )?;
     let info = native.call("STREAM.INFO.failover", &json!({}))?;
     let leader: usize = text(&info["cluster"]["leader"])[1..].parse()?;
-    let (doomed, survivor) = (&nodes[leader], &nodes[(leader + 1) % 3]);
-    site.ok("DELETE mqtt/sessions/failover?discard=false", "")?;
+    let (victim, survivor) = (&nodes[leader], &nodes[(leader + 1) % 3]);
+    gateway.ok("DELETE mqtt/sessions/failover?discard=false", "")?;
     for (publish, read) in &destinations {
-        send(doomed, &format!("POST {publish}"), "1")?.ok()?;
+        send(victim, &format!("POST {publish}"), "1")?.ok()?;
         assert_eq!(
-            send(doomed, &format!("GET {read}&lease=10m"), "")?.ok()?["messages"][0]["data"],
+            send(victim, &format!("GET {read}&lease=10m"), "")?.ok()?["messages"][0]["data"],
             "1"
         );
     }
     let (mut replay, live) = (
-        Events::open(doomed, "nats/failover.a?replay=all", "")?,
-        Events::open(doomed, "nats/live", "")?,
+        Events::open(victim, "nats/failover.a?replay=all", "")?,
+        Events::open(victim, "nats/live", "")?,
     );
     replay.expect("1")?;
     // Simulate a crash between storing the messages and recording their idempotency keys.
     native.call("STREAM.PURGE.$MAINSTEM_http_keys", &json!({}))?;
     brokers.server(leader).signal(Signal::KILL)?;
 
-    let insist = |request: &str, body: &str| retry(PATIENCE, || send(survivor, request, body)?.ok());
+    let send_with_retry =
+        |request: &str, body: &str| retry(WAIT_TIMEOUT, || send(survivor, request, body)?.ok());
     for (publish, read) in &destinations {
         for payload in ["1", "2"] {
-            insist(&format!("POST {publish}"), payload)?;
+            send_with_retry(&format!("POST {publish}"), payload)?;
         }
         let mut seen = Vec::new();
         for wait in [20, 20, 0] {
-            let batch = insist(&format!("GET {read}&max=1&ack=auto&wait={wait}"), "")?;
+            let batch = send_with_retry(&format!("GET {read}&max=1&ack=auto&wait={wait}"), "")?;
             seen.extend(batch["messages"][0]["data"].as_str().map(str::to_owned));
         }
         seen.sort();

@@ -3,15 +3,15 @@
 use anyhow::{Result, ensure};
 use mainstem_tests::http::Client;
 use mainstem_tests::protocols::retry;
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 use serde_json::json;
 
 use super::brokers::{ADMIN, Brokers, user};
-use super::{Events, Scenario, Site, send, text};
+use super::{Events, Scenario, TestGateway, send, text};
 
-pub const SCENARIOS: &[Scenario] = &[("bad input", bad_input), ("OpenAPI", document)];
+pub const SCENARIOS: &[Scenario] = &[("bad input", bad_input), ("OpenAPI", openapi_document)];
 
-fn bad_input(site: &Site) -> Result<()> {
+fn bad_input(gateway: &TestGateway) -> Result<()> {
     let (deep, large, long) = (
         "[".repeat(10_000),
         "x".repeat(5 << 20),
@@ -54,26 +54,34 @@ fn bad_input(site: &Site) -> Result<()> {
         (404, "GET nothing", ""),
         (405, "PATCH nats/a", ""),
     ] {
-        site.fails(status, request, body)?;
+        gateway.fails(status, request, body)?;
     }
     assert_eq!(
-        send(&site.client().with("content-type", "text/xml"), "POST acks", "{}")?.status,
+        send(
+            &gateway.client().with("content-type", "text/xml"),
+            "POST acks",
+            "{}"
+        )?
+        .status,
         415
     );
     assert_eq!(
-        send(&site.client().with("accept", "text/xml"), "GET nats/a", "")?.status,
+        send(&gateway.client().with("accept", "text/xml"), "GET nats/a", "")?.status,
         406
     );
     assert_eq!(
-        send(&site.client().login(ADMIN, "wrong"), "GET nats/a", "")?.status,
+        send(&gateway.client().login(ADMIN, "wrong"), "GET nats/a", "")?.status,
         401
     );
-    assert_eq!(site.client().open("HEAD", "/v1/nats/a", b"")?.head()?.status, 405);
+    assert_eq!(
+        gateway.client().open("HEAD", "/v1/nats/a", b"")?.head()?.status,
+        405
+    );
     Ok(())
 }
 
-fn document(site: &Site) -> Result<()> {
-    let response = Client::new(site.client().address).get("/openapi.json")?;
+fn openapi_document(gateway: &TestGateway) -> Result<()> {
+    let response = Client::new(gateway.client().address).get("/openapi.json")?;
     let document = response.ok()?;
     assert_eq!(
         document["paths"]["/v1/nats/{subject}"]["put"]["operationId"],
@@ -91,9 +99,12 @@ fn document(site: &Site) -> Result<()> {
 }
 
 #[test]
-fn a_foreign_page_can_neither_publish_nor_consume() -> Result<()> {
+fn cross_origin_request_can_neither_publish_nor_consume() -> Result<()> {
     let brokers = Brokers::start(1, &json!({}))?;
-    let (site, anonymous) = (Site::new(&brokers), Client::new(brokers.gateway_address(0)));
+    let (gateway, anonymous) = (
+        TestGateway::new(&brokers),
+        Client::new(brokers.gateway_address(0)),
+    );
     send(&anonymous, "POST stomp/queue/q", "1")?.ok()?;
     for (name, value) in [
         ("origin", "https://other.example"),
@@ -108,26 +119,28 @@ fn a_foreign_page_can_neither_publish_nor_consume() -> Result<()> {
             );
         }
     }
-    site.expect("stomp/queue/q?", &["1"]).map(drop)
+    gateway.expect("stomp/queue/q?", &["1"]).map(drop)
 }
 
 #[test]
 fn an_unread_subscription_is_bounded_and_then_expires() -> Result<()> {
     let brokers = Brokers::start(1, &json!({ "http": { "write_deadline": "200ms" } }))?;
-    let site = Site::new(&brokers);
-    let kept = site.ok("GET nats/flood?wait=0&keep=1m", "")?;
-    let _never_read = site.events("nats/stalled?also=flood&keep=100ms", "")?;
+    let gateway = TestGateway::new(&brokers);
+    let kept = gateway.ok("GET nats/flood?wait=0&keep=1m", "")?;
+    let _never_read = gateway.events("nats/stalled?also=flood&keep=100ms", "")?;
     for _ in 0..30 {
-        site.ok("POST nats/flood", "x".repeat(1_000_000))?;
+        gateway.ok("POST nats/flood", "x".repeat(1_000_000))?;
     }
     assert_eq!(
-        site.ok(
+        gateway.ok(
             &format!("GET nats/flood?max=1&after={}", text(&kept["cursor"])),
             ""
         )?["gap"],
         true
     );
-    retry(PATIENCE, || site.fails(404, "PUT nats/stalled?timeout=100ms", ""))
+    retry(WAIT_TIMEOUT, || {
+        gateway.fails(404, "PUT nats/stalled?timeout=100ms", "")
+    })
 }
 
 #[test]
@@ -137,20 +150,20 @@ fn a_reload_applies_to_buffered_messages_and_open_streams() -> Result<()> {
         json!({ "auth": { "users": [user(ADMIN), reader] } })
     };
     let brokers = Brokers::start(1, &config("unrelated"))?;
-    let site = Site::new(&brokers);
-    let reader = site.client().login("reader", "reader");
+    let gateway = TestGateway::new(&brokers);
+    let reader = gateway.client().login("reader", "reader");
     let kept = send(&reader, "GET nats/a.*?wait=0&keep=1m", "")?.ok()?;
     let (mut literal, mut wildcard) = (
         Events::open(&reader, "nats/a.secret", "")?,
         Events::open(&reader, "nats/a.*", "")?,
     );
     let start = wildcard.id.clone();
-    site.ok("POST nats/a.secret", "secret")?;
+    gateway.ok("POST nats/a.secret", "secret")?;
     literal.expect("secret")?;
     wildcard.expect("secret")?;
     brokers.reload(&config("a.secret"))?;
     assert_eq!(literal.next()?.1["status"], 403);
-    site.ok("POST nats/a.open", "open")?;
+    gateway.ok("POST nats/a.open", "open")?;
     for cursor in [text(&kept["cursor"]), &start] {
         Events::open(&reader, "nats/a.*", cursor)?.expect("open")?;
     }

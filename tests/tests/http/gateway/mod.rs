@@ -17,28 +17,28 @@ use serde_json::{Value, json};
 
 use self::brokers::{ADMIN, Brokers, in_parallel, user};
 
-struct Site<'a> {
+struct TestGateway<'a> {
     brokers: &'a Brokers,
-    next: Cell<usize>,
+    next_node: Cell<usize>,
 }
 
-impl<'a> Site<'a> {
+impl<'a> TestGateway<'a> {
     fn new(brokers: &'a Brokers) -> Self {
         Self {
             brokers,
-            next: Cell::new(0),
+            next_node: Cell::new(0),
         }
     }
 
     fn client(&self) -> Client {
         Client::new(
             self.brokers
-                .gateway_address(self.next.replace(self.next.get() + 1)),
+                .gateway_address(self.next_node.replace(self.next_node.get() + 1)),
         )
         .login(ADMIN, ADMIN)
     }
 
-    fn native(&self) -> Endpoint {
+    fn native_endpoint(&self) -> Endpoint {
         self.brokers.endpoint(1, ADMIN)
     }
 
@@ -85,7 +85,7 @@ impl<'a> Site<'a> {
 
     /// Creates a durable destination in each protocol, and returns the paths to publish to and to read from.
     fn destinations(&self, name: &str) -> Result<[(String, String); 4]> {
-        Nats::connect(&self.native())?.prepare(name)?;
+        Nats::connect(&self.native_endpoint())?.prepare(name)?;
         self.ok(
             &format!("PUT mqtt/sessions/{name}"),
             json!({ "subscriptions": { format!("mqtt/{name}"): 1 } }).to_string(),
@@ -175,7 +175,7 @@ impl Events {
     }
 }
 
-type Scenario = (&'static str, fn(&Site) -> Result<()>);
+type Scenario = (&'static str, fn(&TestGateway) -> Result<()>);
 
 fn start(nodes: usize) -> Result<Brokers> {
     let stranger = json!({ "name": "stranger", "password": "stranger", "account": "other" });
@@ -190,7 +190,7 @@ fn all_scenarios_pass(nodes: usize) -> Result<()> {
         start(nodes)?,
         [protocols::SCENARIOS, reads::SCENARIOS, guards::SCENARIOS].concat(),
     );
-    let results = in_parallel(&scenarios, |(_, run)| run(&Site::new(&brokers)));
+    let results = in_parallel(&scenarios, |(_, run)| run(&TestGateway::new(&brokers)));
     brokers.report(
         scenarios
             .iter()

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use mainstem_tests::protocols::{Client, Message, Mqtt, Nats, Property};
 use serde_json::json;
 
-use super::{Scenario, Site, text};
+use super::{Scenario, TestGateway, text};
 
 pub const SCENARIOS: &[Scenario] = &[
     ("requests", requests),
@@ -18,15 +18,16 @@ pub const SCENARIOS: &[Scenario] = &[
     ("STOMP subscriptions", stomp_subscriptions),
 ];
 
-fn requests(site: &Site) -> Result<()> {
-    site.fails(404, "PUT nats/service", "")?;
-    let mut responder = Nats::connect(&site.native())?;
+fn requests(gateway: &TestGateway) -> Result<()> {
+    gateway.fails(404, "PUT nats/service", "")?;
+    let mut responder = Nats::connect(&gateway.native_endpoint())?;
     responder.subscribe("service")?;
-    site.brokers.propagate_interest()?;
-    let mut pending = site
-        .client()
-        .with("x-header-trace", "7")
-        .open("PUT", "/v1/nats/service", b"ping")?;
+    gateway.brokers.propagate_interest()?;
+    let mut pending =
+        gateway
+            .client()
+            .with("x-header-trace", "7")
+            .open("PUT", "/v1/nats/service", b"ping")?;
     let request = responder.receive()?;
     assert_eq!(
         (&*request.body, &request.headers[..]),
@@ -41,56 +42,56 @@ fn requests(site: &Site) -> Result<()> {
         (&*response.text(), response.header("x-header-took")),
         ("pong", Some("1"))
     );
-    site.fails(504, "PUT nats/service?timeout=50ms", "")
+    gateway.fails(504, "PUT nats/service?timeout=50ms", "")
 }
 
-fn streams(site: &Site) -> Result<()> {
-    site.fails(404, "GET nats/log.a?durable=d", "")?;
-    let mut native = Nats::connect(&site.native())?;
+fn streams(gateway: &TestGateway) -> Result<()> {
+    gateway.fails(404, "GET nats/log.a?durable=d", "")?;
+    let mut native = Nats::connect(&gateway.native_endpoint())?;
     native.prepare("log")?;
     for sequence in 1..=3 {
         assert_eq!(
-            site.ok("POST nats/log.a", sequence.to_string())?,
+            gateway.ok("POST nats/log.a", sequence.to_string())?,
             json!({ "stream": "log", "sequence": sequence, "duplicate": false })
         );
     }
-    site.fails(409, "POST nats/log.a?header=Nats-Expected-Last-Sequence:1", "")?;
-    site.expect("nats/log.*?replay=2", &["2", "3"])?;
-    site.expect("nats/log.%3E?replay=2020-01-01T00:00:00Z&max=1", &["1"])?;
-    assert_eq!(site.ok("GET nats/log.a?replay=new&wait=0", "")?["cursor"], "3");
-    site.expect("nats/log.a?durable=d&replay=last&ack=auto", &["3"])?;
-    site.fails(409, "GET nats/log.b?durable=d", "")?;
-    site.ok("DELETE nats/log.a?durable=d", "")?;
-    site.fails(404, "DELETE nats/log.a?durable=d", "")?;
+    gateway.fails(409, "POST nats/log.a?header=Nats-Expected-Last-Sequence:1", "")?;
+    gateway.expect("nats/log.*?replay=2", &["2", "3"])?;
+    gateway.expect("nats/log.%3E?replay=2020-01-01T00:00:00Z&max=1", &["1"])?;
+    assert_eq!(gateway.ok("GET nats/log.a?replay=new&wait=0", "")?["cursor"], "3");
+    gateway.expect("nats/log.a?durable=d&replay=last&ack=auto", &["3"])?;
+    gateway.fails(409, "GET nats/log.b?durable=d", "")?;
+    gateway.ok("DELETE nats/log.a?durable=d", "")?;
+    gateway.fails(404, "DELETE nats/log.a?durable=d", "")?;
     // A lease holds its message beyond the consumer's `ack_wait`.
     native.create_consumer(
         "log",
         "short",
         json!({ "ack_wait": 2_000_000_000, "deliver_policy": "last" }),
     )?;
-    site.expect("nats/log.%3E?durable=short", &["3"])?;
+    gateway.expect("nats/log.%3E?durable=short", &["3"])?;
     assert_eq!(
-        site.ok("GET nats/log.%3E?durable=short&wait=3s", "")?["messages"],
+        gateway.ok("GET nats/log.%3E?durable=short&wait=3s", "")?["messages"],
         json!([])
     );
     native.call("STREAM.PURGE.log", &json!({ "keep": 1 }))?;
     for (after, gap) in [(1, true), (2, false)] {
-        let batch = site.ok(&format!("GET nats/log.a?replay=all&wait=0&after={after}"), "")?;
+        let batch = gateway.ok(&format!("GET nats/log.a?replay=all&wait=0&after={after}"), "")?;
         assert_eq!((text(&batch["cursor"]), &batch["gap"]), ("3", &json!(gap)));
     }
     Ok(())
 }
 
-fn groups(site: &Site) -> Result<()> {
+fn groups(gateway: &TestGateway) -> Result<()> {
     for (publish, read) in [
         ("nats/work", "nats/work?queue=g"),
         ("mqtt/topics/jobs/1", "mqtt/topics/$share/g/jobs/+?ack=auto"),
     ] {
-        let poll = |cursor: &str| site.ok(&format!("GET {read}&keep=1m&wait=200ms&after={cursor}"), "");
+        let poll = |cursor: &str| gateway.ok(&format!("GET {read}&keep=1m&wait=200ms&after={cursor}"), "");
         let (mut members, mut seen) = ([poll("")?, poll("")?], Vec::new());
-        site.brokers.propagate_interest()?;
+        gateway.brokers.propagate_interest()?;
         for payload in ["1", "2", "3", "4"] {
-            site.ok(&format!("POST {publish}"), payload)?;
+            gateway.ok(&format!("POST {publish}"), payload)?;
         }
         for _ in 0..20 {
             for batch in &mut members {
@@ -113,58 +114,66 @@ fn groups(site: &Site) -> Result<()> {
     Ok(())
 }
 
-fn retained(site: &Site) -> Result<()> {
-    site.ok(
+fn retained(gateway: &TestGateway) -> Result<()> {
+    gateway.ok(
         "POST mqtt/topics/room/1?retain=true&qos=2&expiry=1h&header=unit:C&header=unit:K",
         "21",
     )?;
-    let message = &site.expect("mqtt/topics/room/%23?", &["21"])?[0];
+    let message = &gateway.expect("mqtt/topics/room/%23?", &["21"])?[0];
     assert_eq!(
         (&message["headers"]["unit"], &message["properties"]["retain"]),
         (&json!(["C", "K"]), &json!(true))
     );
     assert!(message["properties"]["expiry"].as_u64() > Some(3000));
-    site.expect("mqtt/topics/room/+?retained=false", &[])?;
-    let mut native = Mqtt::connect(&site.native())?;
+    gateway.expect("mqtt/topics/room/+?retained=false", &[])?;
+    let mut native = Mqtt::connect(&gateway.native_endpoint())?;
     native.subscribe("room.1")?;
     assert_eq!(native.receive()?.body, "21");
-    site.ok("POST mqtt/topics/room/1?retain=true", "")?;
-    site.expect("mqtt/topics/room/+?", &[]).map(drop)
+    gateway.ok("POST mqtt/topics/room/1?retain=true", "")?;
+    gateway.expect("mqtt/topics/room/+?", &[]).map(drop)
 }
 
-fn sessions(site: &Site) -> Result<()> {
-    site.fails(404, "GET mqtt/sessions/device", "")?;
-    let mut native = Mqtt::session(&site.native(), "device")?.qos(2);
+fn sessions(gateway: &TestGateway) -> Result<()> {
+    gateway.fails(404, "GET mqtt/sessions/device", "")?;
+    let mut native = Mqtt::session(&gateway.native_endpoint(), "device")?.qos(2);
     native.subscribe("to.a")?;
     native.disconnect()?;
-    site.ok("POST mqtt/topics/to/a?qos=2", "1")?;
-    site.expect("mqtt/topics/to/b?client_id=device&ack=auto", &["1"])?;
-    site.ok("DELETE mqtt/topics/to/a?client_id=device", "")?;
-    site.ok("POST mqtt/topics/to/a", "unsubscribed")?;
-    site.ok("POST mqtt/topics/to/b?client_id=device", "2")?;
-    site.ok("DELETE mqtt/sessions/device?discard=false", "")?;
-    assert_eq!(site.ok("PUT mqtt/sessions/device", "")?["session_present"], true);
-    site.expect("mqtt/sessions/device?", &["2"])?;
+    gateway.ok("POST mqtt/topics/to/a?qos=2", "1")?;
+    gateway.expect("mqtt/topics/to/b?client_id=device&ack=auto", &["1"])?;
+    gateway.ok("DELETE mqtt/topics/to/a?client_id=device", "")?;
+    gateway.ok("POST mqtt/topics/to/a", "unsubscribed")?;
+    gateway.ok("POST mqtt/topics/to/b?client_id=device", "2")?;
+    gateway.ok("DELETE mqtt/sessions/device?discard=false", "")?;
     assert_eq!(
-        site.ok("PUT mqtt/sessions/device", r#"{"clean":true}"#)?["session_present"],
+        gateway.ok("PUT mqtt/sessions/device", "")?["session_present"],
+        true
+    );
+    gateway.expect("mqtt/sessions/device?", &["2"])?;
+    assert_eq!(
+        gateway.ok("PUT mqtt/sessions/device", r#"{"clean":true}"#)?["session_present"],
         false
     );
-    site.ok("PUT mqtt/sessions/device", r#"{"subscriptions":{"to/c":1}}"#)?;
-    site.ok("POST mqtt/topics/to/c", "3")?;
-    assert_eq!(Mqtt::session(&site.native(), "device")?.receive()?.body, "3");
-    site.ok("DELETE mqtt/sessions/device", "")?;
-    site.fails(404, "GET mqtt/sessions/device", "")
+    gateway.ok("PUT mqtt/sessions/device", r#"{"subscriptions":{"to/c":1}}"#)?;
+    gateway.ok("POST mqtt/topics/to/c", "3")?;
+    assert_eq!(
+        Mqtt::session(&gateway.native_endpoint(), "device")?
+            .receive()?
+            .body,
+        "3"
+    );
+    gateway.ok("DELETE mqtt/sessions/device", "")?;
+    gateway.fails(404, "GET mqtt/sessions/device", "")
 }
 
-fn wills(site: &Site) -> Result<()> {
-    let mut native = Mqtt::connect(&site.native())?;
+fn wills(gateway: &TestGateway) -> Result<()> {
+    let mut native = Mqtt::connect(&gateway.native_endpoint())?;
     native.subscribe("gone")?;
-    site.ok(
+    gateway.ok(
         "PUT mqtt/sessions/polite",
         r#"{"will":{"topic":"gone","data":"polite"}}"#,
     )?;
-    site.ok("DELETE mqtt/sessions/polite", "")?;
-    site.ok(
+    gateway.ok("DELETE mqtt/sessions/polite", "")?;
+    gateway.ok(
         "PUT mqtt/sessions/silent",
         r#"{"keep_alive":"200ms","will":{"topic":"gone","data":"silent"}}"#,
     )?;
@@ -172,21 +181,21 @@ fn wills(site: &Site) -> Result<()> {
     Ok(())
 }
 
-fn topology(site: &Site) -> Result<()> {
-    site.ok("PUT amqp/exchanges/shop", r#"{"type":"topic"}"#)?;
-    site.fails(409, "PUT amqp/exchanges/shop", r#"{"type":"fanout"}"#)?;
-    site.ok("PUT amqp/queues/dead", "")?;
-    site.ok(
+fn topology(gateway: &TestGateway) -> Result<()> {
+    gateway.ok("PUT amqp/exchanges/shop", r#"{"type":"topic"}"#)?;
+    gateway.fails(409, "PUT amqp/exchanges/shop", r#"{"type":"fanout"}"#)?;
+    gateway.ok("PUT amqp/queues/dead", "")?;
+    gateway.ok(
         "PUT amqp/queues/orders",
         r#"{"arguments":{"x-dead-letter-exchange":"","x-dead-letter-routing-key":"dead"}}"#,
     )?;
-    site.ok("PUT amqp/bindings/shop/orders?key=order.*", "")?;
-    site.ok(
+    gateway.ok("PUT amqp/bindings/shop/orders?key=order.*", "")?;
+    gateway.ok(
         "POST amqp/exchanges/shop?key=order.new&type=t&priority=3&headers=%7B%22n%22:[1]%7D",
         "1",
     )?;
-    site.fails(409, "DELETE amqp/queues/orders?if_empty=true", "")?;
-    let message = &site.ok("GET amqp/queues/orders?wait=0", "")?["messages"][0];
+    gateway.fails(409, "DELETE amqp/queues/orders?if_empty=true", "")?;
+    let message = &gateway.ok("GET amqp/queues/orders?wait=0", "")?["messages"][0];
     assert_eq!(
         message["properties"],
         json!({ "exchange": "shop", "type": "t", "priority": 3, "persistent": true })
@@ -195,70 +204,73 @@ fn topology(site: &Site) -> Result<()> {
         (text(&message["address"]), text(&message["headers"]["n"])),
         ("order.new", "[1]")
     );
-    site.ok("POST acks", json!({ "reject": [message["handle"]] }).to_string())?;
-    site.expect("amqp/queues/dead?", &["1"])?;
-    site.ok("DELETE amqp/bindings/shop/orders?key=order.*", "")?;
-    site.fails(404, "POST amqp/exchanges/shop?key=order.new", "")?;
-    site.ok("DELETE amqp/exchanges/shop", "")?;
-    site.fails(404, "POST amqp/exchanges/shop?mandatory=false", "")?;
-    site.ok("DELETE amqp/queues/orders", "")?;
-    site.fails(404, "GET amqp/queues/orders", "")
+    gateway.ok("POST acks", json!({ "reject": [message["handle"]] }).to_string())?;
+    gateway.expect("amqp/queues/dead?", &["1"])?;
+    gateway.ok("DELETE amqp/bindings/shop/orders?key=order.*", "")?;
+    gateway.fails(404, "POST amqp/exchanges/shop?key=order.new", "")?;
+    gateway.ok("DELETE amqp/exchanges/shop", "")?;
+    gateway.fails(404, "POST amqp/exchanges/shop?mandatory=false", "")?;
+    gateway.ok("DELETE amqp/queues/orders", "")?;
+    gateway.fails(404, "GET amqp/queues/orders", "")
 }
 
-fn transactions(site: &Site) -> Result<()> {
-    assert_eq!(site.ok("POST stomp/queue/in?receipt=r1", "job")?["receipt"], "r1");
+fn transactions(gateway: &TestGateway) -> Result<()> {
+    assert_eq!(
+        gateway.ok("POST stomp/queue/in?receipt=r1", "job")?["receipt"],
+        "r1"
+    );
     for ending in ["abort", "lose the lease", "commit"] {
         let handle = format!(
             "handle={}",
-            text(&site.expect("stomp/queue/in?ack=client-individual", &["job"])?[0]["handle"])
+            text(&gateway.expect("stomp/queue/in?ack=client-individual", &["job"])?[0]["handle"])
         );
         let transaction = format!(
             "transaction={}",
-            text(&site.ok("PUT stomp/begin", "")?["transaction"])
+            text(&gateway.ok("PUT stomp/begin", "")?["transaction"])
         );
         let commit = format!("PUT stomp/commit?{transaction}");
         for _ in 0..2 {
             super::send(
-                &site.client().with("idempotency-key", "k"),
+                &gateway.client().with("idempotency-key", "k"),
                 &format!("POST stomp/queue/out?{transaction}"),
                 ending,
             )?
             .ok()?;
         }
-        site.ok(&format!("PUT stomp/ack?{handle}&{transaction}"), "")?;
+        gateway.ok(&format!("PUT stomp/ack?{handle}&{transaction}"), "")?;
         if ending == "commit" {
-            site.expect("stomp/queue/out?", &[])?;
-            site.ok(&commit, "")?;
-            site.ok(&commit, "")?;
-            site.fails(404, &format!("PUT stomp/nack?{handle}"), "")?;
+            gateway.expect("stomp/queue/out?", &[])?;
+            gateway.ok(&commit, "")?;
+            gateway.ok(&commit, "")?;
+            gateway.fails(404, &format!("PUT stomp/nack?{handle}"), "")?;
             continue;
         }
         if ending == "abort" {
-            site.ok(&format!("PUT stomp/abort?{transaction}"), "")?;
+            gateway.ok(&format!("PUT stomp/abort?{transaction}"), "")?;
         }
-        site.ok(&format!("PUT stomp/nack?{handle}"), "")?;
-        site.fails(409, &commit, "")?;
+        gateway.ok(&format!("PUT stomp/nack?{handle}"), "")?;
+        gateway.fails(409, &commit, "")?;
     }
-    site.expect("stomp/queue/out?", &["commit"])?;
-    site.expect("stomp/queue/in?", &[]).map(drop)
+    gateway.expect("stomp/queue/out?", &["commit"])?;
+    gateway.expect("stomp/queue/in?", &[]).map(drop)
 }
 
-fn stomp_subscriptions(site: &Site) -> Result<()> {
+fn stomp_subscriptions(gateway: &TestGateway) -> Result<()> {
     let path = "stomp/topic/news?durable=d";
-    let mut events = site.events(&format!("{path}&ack=client&selector=n%3C%3E'2'"), "")?;
+    let mut events = gateway.events(&format!("{path}&ack=client&selector=n%3C%3E'2'"), "")?;
     for n in ["1", "2", "3", "4"] {
-        site.ok(&format!("POST stomp/topic/news?header=n:{n}"), n)?;
+        gateway.ok(&format!("POST stomp/topic/news?header=n:{n}"), n)?;
     }
     events.expect("1")?;
-    site.ok(
+    gateway.ok(
         &format!("PUT stomp/ack?handle={}", text(&events.expect("3")?["handle"])),
         "",
     )?;
     events.expect("4")?;
-    site.ok(&format!("DELETE stomp/topic/news?cursor={}", events.id), "")?;
+    gateway.ok(&format!("DELETE stomp/topic/news?cursor={}", events.id), "")?;
     assert_eq!(events.next()?.0, "error");
-    site.expect(path, &["4"])?;
-    site.ok(&format!("DELETE {path}"), "")?;
-    site.ok("POST stomp/topic/news", "5")?;
-    site.expect(path, &[]).map(drop)
+    gateway.expect(path, &["4"])?;
+    gateway.ok(&format!("DELETE {path}"), "")?;
+    gateway.ok("POST stomp/topic/news", "5")?;
+    gateway.expect(path, &[]).map(drop)
 }

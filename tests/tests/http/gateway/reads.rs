@@ -4,7 +4,7 @@ use anyhow::Result;
 use mainstem_tests::protocols::{Client, Nats};
 use serde_json::json;
 
-use super::{Scenario, Site, send, text};
+use super::{Scenario, TestGateway, send, text};
 
 pub const SCENARIOS: &[Scenario] = &[
     ("leases", leases),
@@ -14,47 +14,47 @@ pub const SCENARIOS: &[Scenario] = &[
     ("binary", binary),
 ];
 
-fn leases(site: &Site) -> Result<()> {
-    for (publish, read) in site.destinations("leases")? {
-        site.ok(&format!("POST {publish}"), "1")?;
-        let expired = site.expect(&format!("{read}&lease=100ms"), &["1"])?.remove(0);
-        let second = site.expect(&read, &["1"])?.remove(0);
+fn leases(gateway: &TestGateway) -> Result<()> {
+    for (publish, read) in gateway.destinations("leases")? {
+        gateway.ok(&format!("POST {publish}"), "1")?;
+        let expired = gateway.expect(&format!("{read}&lease=100ms"), &["1"])?.remove(0);
+        let second = gateway.expect(&read, &["1"])?.remove(0);
         assert_eq!(second["redelivered"], true);
-        site.fails(404, &format!("POST acks/{}", text(&expired["handle"])), "")?;
-        site.ok(
+        gateway.fails(404, &format!("POST acks/{}", text(&expired["handle"])), "")?;
+        gateway.ok(
             "POST acks",
             json!({ "extend": [second["handle"]], "lease": "10ms" }).to_string(),
         )?;
-        site.ok(
+        gateway.ok(
             "POST acks",
-            json!({ "nack": [site.expect(&read, &["1"])?[0]["handle"]] }).to_string(),
+            json!({ "nack": [gateway.expect(&read, &["1"])?[0]["handle"]] }).to_string(),
         )?;
-        let ack = format!("POST acks/{}", text(&site.expect(&read, &["1"])?[0]["handle"]));
+        let ack = format!("POST acks/{}", text(&gateway.expect(&read, &["1"])?[0]["handle"]));
         for user in ["colleague", "stranger"] {
             for _ in 0..3 {
-                assert_eq!(send(&site.client().login(user, user), &ack, "")?.status, 404);
+                assert_eq!(send(&gateway.client().login(user, user), &ack, "")?.status, 404);
             }
         }
         // A completed read must not take further messages, even while it still holds a lease.
         for payload in ["2", "3"] {
-            site.ok(&format!("POST {publish}"), payload)?;
+            gateway.ok(&format!("POST {publish}"), payload)?;
         }
-        site.ok(&ack, "")?;
+        gateway.ok(&ack, "")?;
         for payload in ["2", "3"] {
             assert_eq!(
-                site.expect(&format!("{read}&max=1&ack=auto"), &[payload])?[0]["redelivered"],
+                gateway.expect(&format!("{read}&max=1&ack=auto"), &[payload])?[0]["redelivered"],
                 false,
                 "{read}"
             );
         }
-        site.expect(&read, &[])?;
+        gateway.expect(&read, &[])?;
     }
     Ok(())
 }
 
-fn resuming(site: &Site) -> Result<()> {
-    Nats::connect(&site.native())?.prepare("feed")?;
-    site.ok(
+fn resuming(gateway: &TestGateway) -> Result<()> {
+    Nats::connect(&gateway.native_endpoint())?.prepare("feed")?;
+    gateway.ok(
         "PUT amqp/queues/feed",
         r#"{"arguments":{"x-queue-type":"stream"}}"#,
     )?;
@@ -66,62 +66,62 @@ fn resuming(site: &Site) -> Result<()> {
         ("amqp/queues/feed", "offset=first"),
     ] {
         let (read, publish) = (format!("{path}?{query}"), format!("POST {path}"));
-        let mut events = site.events(&read, "")?;
-        site.ok(&publish, "1\r\nid: forged\n\n")?;
+        let mut events = gateway.events(&read, "")?;
+        gateway.ok(&publish, "1\r\nid: forged\n\n")?;
         events.expect("1\r\nid: forged\n\n")?;
         let id = events.id.clone();
-        site.ok(&publish, "in flight")?;
+        gateway.ok(&publish, "in flight")?;
         events.expect("in flight")?;
         drop(events);
-        site.ok(&publish, "meanwhile")?;
-        let mut events = site.events(&read, &id)?;
+        gateway.ok(&publish, "meanwhile")?;
+        let mut events = gateway.events(&read, &id)?;
         events.expect("in flight")?;
         events.expect("meanwhile")?;
         if id.contains('-') {
             assert_eq!(
                 send(
-                    &site.client().login("colleague", "colleague"),
+                    &gateway.client().login("colleague", "colleague"),
                     &format!("GET {read}&wait=0&after={id}"),
                     ""
                 )?
                 .ok()?["messages"],
                 json!([])
             );
-            site.ok(&format!("DELETE {path}?cursor={id}"), "")?;
-            assert_eq!(site.events(&read, &id)?.next()?.0, "gap");
+            gateway.ok(&format!("DELETE {path}?cursor={id}"), "")?;
+            assert_eq!(gateway.events(&read, &id)?.next()?.0, "gap");
         }
     }
     Ok(())
 }
 
-fn leased_events(site: &Site) -> Result<()> {
-    for (publish, read) in site.destinations("events")? {
+fn leased_events(gateway: &TestGateway) -> Result<()> {
+    for (publish, read) in gateway.destinations("events")? {
         let read = format!("{read}&max=1");
-        let mut events = site.events(&read, "")?;
+        let mut events = gateway.events(&read, "")?;
         let start = events.id.clone();
         for payload in ["1", "2"] {
-            site.ok(&format!("POST {publish}"), payload)?;
+            gateway.ok(&format!("POST {publish}"), payload)?;
         }
         let first = events.expect("1")?;
-        let mut events = site.events(&read, &start)?;
+        let mut events = gateway.events(&read, &start)?;
         assert_eq!(events.expect("1")?, first);
-        site.ok(&format!("POST acks/{}", text(&first["handle"])), "")?;
+        gateway.ok(&format!("POST acks/{}", text(&first["handle"])), "")?;
         events.expect("2")?;
     }
     Ok(())
 }
 
-fn keys(site: &Site) -> Result<()> {
+fn keys(gateway: &TestGateway) -> Result<()> {
     let live = ("nats/once".to_owned(), String::new());
-    let mut events = site.events(&live.0, "")?;
-    for (publish, read) in site.destinations("keys")?.into_iter().chain([live]) {
+    let mut events = gateway.events(&live.0, "")?;
+    for (publish, read) in gateway.destinations("keys")?.into_iter().chain([live]) {
         for (user, payload, duplicate) in [
             ("admin", "1", false),
             ("admin", "1", true),
             ("colleague", "1", false),
             ("admin", "2", false),
         ] {
-            let client = site.client().login(user, user).with("idempotency-key", "k");
+            let client = gateway.client().login(user, user).with("idempotency-key", "k");
             assert_eq!(
                 send(&client, &format!("POST {publish}"), payload)?.ok()?["duplicate"],
                 duplicate,
@@ -129,7 +129,7 @@ fn keys(site: &Site) -> Result<()> {
             );
         }
         if !read.is_empty() {
-            site.expect(&read, &["1", "1", "2"])?;
+            gateway.expect(&read, &["1", "1", "2"])?;
         }
     }
     ["1", "1", "2"]
@@ -137,12 +137,12 @@ fn keys(site: &Site) -> Result<()> {
         .try_for_each(|payload| events.expect(payload).map(drop))
 }
 
-fn binary(site: &Site) -> Result<()> {
+fn binary(gateway: &TestGateway) -> Result<()> {
     let payload: Vec<u8> = (0..=255).cycle().take(600_000).collect();
-    for (publish, read) in site.destinations("binary")? {
-        site.ok(&format!("POST {publish}"), &payload)?;
+    for (publish, read) in gateway.destinations("binary")? {
+        gateway.ok(&format!("POST {publish}"), &payload)?;
         assert!(
-            site.expect(&read, &[""])?[0]["data_base64"] == data_encoding::BASE64.encode(&payload),
+            gateway.expect(&read, &[""])?[0]["data_base64"] == data_encoding::BASE64.encode(&payload),
             "{read}"
         );
     }

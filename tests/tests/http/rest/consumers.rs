@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::Client;
 use mainstem_tests::kafka;
 use mainstem_tests::protocols::retry;
-use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
 use super::{cluster, column, connect, create_topic, instance, path_of, poll, produce, subscriber};
@@ -98,10 +98,10 @@ fn an_instance_survives_the_loss_of_its_node() -> Result<()> {
         .position(|address| broker["port"] == address.port());
     drop(nodes.remove(index.context("no coordinator")?));
     let (mut values, mut turn) = (std::collections::BTreeSet::new(), 0);
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         turn += 1;
         values.extend(
-            poll(&Client::of(&nodes[turn % 2], "rest")?, &instance)?
+            poll(&Client::for_api(&nodes[turn % 2], "rest")?, &instance)?
                 .iter()
                 .map(Value::as_u64),
         );
@@ -115,7 +115,7 @@ fn an_instance_survives_the_loss_of_its_node() -> Result<()> {
 #[test]
 fn patterns_follow_new_and_recreated_topics_across_a_restart() -> Result<()> {
     let mut server = kafka::start("")?;
-    let client = Client::of(&server, "rest")?;
+    let client = Client::for_api(&server, "rest")?;
     let reader = instance(&client, "g", json!({}))?;
     instance(&client, "g", json!({"name": "replaced"}))?;
     client
@@ -126,7 +126,7 @@ fn patterns_follow_new_and_recreated_topics_across_a_restart() -> Result<()> {
         )?
         .ok()?;
     server.restart(Signal::KILL)?;
-    let client = Client::of(&server, "rest")?;
+    let client = Client::for_api(&server, "rest")?;
     instance(&client, "g", json!({"name": "replaced"}))?;
     produce(&client, "t1x", &[json!("other")])?;
     for value in ["first", "second"] {
@@ -141,7 +141,7 @@ fn patterns_follow_new_and_recreated_topics_across_a_restart() -> Result<()> {
 #[test]
 fn an_abandoned_instance_expires_without_committing_its_last_poll() -> Result<()> {
     let server = kafka::start("rest: {instance_timeout: 3s}")?;
-    let client = Client::of(&server, "rest")?;
+    let client = Client::for_api(&server, "rest")?;
     produce(&client, "t", &[0, 1].map(Value::from))?;
     let abandoned = subscriber(&client, "g", "t", json!({}))?;
     for value in [0, 1] {
@@ -167,7 +167,7 @@ fn an_abandoned_instance_expires_without_committing_its_last_poll() -> Result<()
 #[test]
 fn a_rebalance_does_not_commit_the_last_poll() -> Result<()> {
     let server = kafka::start("")?;
-    let client = Client::of(&server, "rest")?;
+    let client = Client::for_api(&server, "rest")?;
     create_topic(&client, "t", 2)?;
     for partition in ["t/partitions/0", "t/partitions/1"] {
         produce(&client, partition, &[json!(7)])?;

@@ -5,12 +5,12 @@ use mainstem_tests::http::Client;
 use mainstem_tests::kafka;
 use serde_json::{Value, json};
 
-use super::{column, create_topic, embedding, poll, subscriber};
+use super::{column, create_topic, poll, subscriber, with_embedded_format};
 
 #[test]
 fn bad_requests_get_confluents_codes_and_store_nothing() -> Result<()> {
     let server = kafka::start("kafka: {auto_create: false}\nrest: {max_body: 1MiB}")?;
-    let client = Client::of(&server, "rest")?;
+    let client = Client::for_api(&server, "rest")?;
     create_topic(&client, "t", 1)?;
     let instance = subscriber(&client, "g", "t", json!({"name": "i"}))?;
     let deep = format!(
@@ -80,8 +80,11 @@ fn bad_requests_get_confluents_codes_and_store_nothing() -> Result<()> {
             40903,
         ),
     ] {
-        let response =
-            embedding(&client, format).send("POST", &path.replace('~', &instance), body.as_bytes())?;
+        let response = with_embedded_format(&client, format).send(
+            "POST",
+            &path.replace('~', &instance),
+            body.as_bytes(),
+        )?;
         assert_eq!(
             response.json()?["error_code"],
             code,
@@ -112,9 +115,9 @@ fn bad_requests_get_confluents_codes_and_store_nothing() -> Result<()> {
 }
 
 #[test]
-fn a_bad_record_stops_no_other() -> Result<()> {
+fn a_bad_record_does_not_fail_other_records() -> Result<()> {
     let server = kafka::start("")?;
-    let client = Client::of(&server, "rest")?;
+    let client = Client::for_api(&server, "rest")?;
     let topic = create_topic(&client, "t", 1)?;
     let settings = json!({"data": [{"name": "cleanup.policy", "value": "compact"}, {"name": "max.message.bytes", "value": 2000}]});
     client

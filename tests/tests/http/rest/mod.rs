@@ -7,7 +7,7 @@ mod v3;
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::Client;
 use mainstem_tests::protocols::retry;
-use mainstem_tests::server::{PATIENCE, Server};
+use mainstem_tests::server::{Server, WAIT_TIMEOUT};
 use mainstem_tests::{clients, kafka, watch};
 use serde_json::{Value, json};
 
@@ -15,15 +15,15 @@ use serde_json::{Value, json};
 fn connect(nodes: &[Server]) -> Result<[Client; 3]> {
     let client = |index: usize| {
         let node = &nodes[index % nodes.len()];
-        retry(PATIENCE, || {
+        retry(WAIT_TIMEOUT, || {
             watch::text(node, "/readyz").and_then(|_| watch::text(node, "/healthz"))
         })?;
-        Client::of(node, "rest")
+        Client::for_api(node, "rest")
     };
     Ok([client(0)?, client(1)?, client(2)?])
 }
 
-fn embedding(client: &Client, format: &str) -> Client {
+fn with_embedded_format(client: &Client, format: &str) -> Client {
     client.with("content-type", &format!("application/vnd.kafka.{format}.v2+json"))
 }
 
@@ -60,7 +60,7 @@ pub fn create_topic(client: &Client, name: &str, partitions: u32) -> Result<Stri
 
 pub fn produce(client: &Client, topic: &str, values: &[Value]) -> Result<()> {
     let records: Value = values.iter().map(|value| json!({"value": value})).collect();
-    let response = embedding(client, "json")
+    let response = with_embedded_format(client, "json")
         .json("POST", &format!("/topics/{topic}"), &json!({"records": records}))?
         .ok()?;
     ensure!(
@@ -113,7 +113,7 @@ fn each_request_may_go_to_another_node() -> Result<()> {
         let clients = connect(nodes)?;
         formats(&clients)?;
         consumers::positions(&clients)?;
-        v3::resources(&clients)
+        v3::check_v3_resources(&clients)
     })
 }
 
@@ -146,7 +146,7 @@ fn formats([a, b, c]: &[Client; 3]) -> Result<()> {
             .iter()
             .map(|value| json!({"key": value, "value": value}))
             .collect();
-        let first = embedding(a, format)
+        let first = with_embedded_format(a, format)
             .json(
                 "POST",
                 &path,
@@ -154,7 +154,7 @@ fn formats([a, b, c]: &[Client; 3]) -> Result<()> {
             )?
             .ok()?;
         let by_id = json!({"records": records, "key_schema_id": first["key_schema_id"], "value_schema_id": first["value_schema_id"]});
-        embedding(b, format)
+        with_embedded_format(b, format)
             .json("POST", &format!("{path}/partitions/0"), &by_id)?
             .ok()?;
         let instance = subscriber(b, format, format, json!({"format": format}))?;

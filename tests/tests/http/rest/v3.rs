@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{cluster, column, create_topic, path_of, poll, produce, subscriber};
 
-pub fn resources([a, b, c]: &[Client; 3]) -> Result<()> {
+pub fn check_v3_resources([a, b, c]: &[Client; 3]) -> Result<()> {
     let follow = |link: &Value| c.get(&path_of(&link["related"])?)?.ok();
     let (cluster, topic) = (cluster(a)?, create_topic(a, "v3", 1)?);
     assert!(column(&b.get(&format!("{cluster}/topics"))?.ok()?["data"], "topic_name").contains(&json!("v3")));
@@ -63,7 +63,7 @@ pub fn resources([a, b, c]: &[Client; 3]) -> Result<()> {
 #[test]
 fn streamed_records_are_answered_as_they_arrive() -> Result<()> {
     let server = kafka::start("")?;
-    let client = Client::of(&server, "rest")?;
+    let client = Client::for_api(&server, "rest")?;
     let path = format!("{}/records", create_topic(&client, "t", 1)?);
     let mut stream = client
         .with("transfer-encoding", "chunked")

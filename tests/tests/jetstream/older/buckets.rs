@@ -23,7 +23,7 @@ fn objects() -> [(&'static str, String); 3] {
     [("short", lines(1)), ("long", lines(30_000)), ("empty", lines(0))]
 }
 
-pub async fn begin(server: &Server) -> Result<()> {
+pub async fn write_first_half(server: &Server) -> Result<()> {
     let context = context(server).await?;
     let config = kv::Config {
         bucket: SETTINGS.to_owned(),
@@ -46,7 +46,7 @@ pub async fn begin(server: &Server) -> Result<()> {
     Ok(())
 }
 
-pub async fn go_on(server: &Server) -> Result<()> {
+pub async fn write_second_half(server: &Server) -> Result<()> {
     let context = context(server).await?;
     let bucket = context.get_key_value(SETTINGS).await?;
     bucket.put("removed", "once".into()).await?;

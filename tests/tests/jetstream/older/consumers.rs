@@ -7,7 +7,7 @@ use mainstem_tests::jetstream::{Api, numbers};
 use mainstem_tests::wire::Message;
 use serde_json::json;
 
-use super::streams::must_hold_numbers;
+use super::streams::check_numbered_messages;
 
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -22,11 +22,11 @@ const CONSUMER: &str = "half";
 const MESSAGES: u64 = 40;
 const DELIVERED: u64 = 20;
 const ACKNOWLEDGED: [u64; 6] = [1, 2, 3, 5, 8, 13];
-const FLOOR: u64 = 3;
+const ACK_FLOOR: u64 = 3;
 
 /// Name of a push consumer that has received and acknowledged the first `DELIVERED` messages.
-const PUSHED: &str = "pushed";
-const PUSHED_TO: &str = "push.to";
+const PUSH_CONSUMER: &str = "pushed";
+const DELIVER_SUBJECT: &str = "push.to";
 
 pub async fn write(api: &mut Api) -> Result<()> {
     for (retention, stream) in STREAMS {
@@ -43,10 +43,10 @@ pub async fn write(api: &mut Api) -> Result<()> {
     }
     let stream = STREAMS[0].1;
     let config = json!({
-        "durable_name": PUSHED, "deliver_subject": PUSHED_TO, "ack_policy": "explicit", "max_ack_pending": DELIVERED,
+        "durable_name": PUSH_CONSUMER, "deliver_subject": DELIVER_SUBJECT, "ack_policy": "explicit", "max_ack_pending": DELIVERED,
     });
-    let sid = api.subscribe(PUSHED_TO).await?;
-    api.consumer(stream, PUSHED, config).await?;
+    let sid = api.subscribe(DELIVER_SUBJECT).await?;
+    api.consumer(stream, PUSH_CONSUMER, config).await?;
     let mut delivered = Vec::new();
     for _ in 0..DELIVERED {
         delivered.push(api.next(&sid).await?);
@@ -61,35 +61,38 @@ pub async fn write(api: &mut Api) -> Result<()> {
 pub async fn check(api: &mut Api) -> Result<()> {
     for (retention, stream) in STREAMS {
         let info = api.consumer_info(stream, CONSUMER).await?;
-        let stands = info["delivered"]["stream_seq"] == DELIVERED
-            && info["ack_floor"]["stream_seq"] == FLOOR
+        let state_matches = info["delivered"]["stream_seq"] == DELIVERED
+            && info["ack_floor"]["stream_seq"] == ACK_FLOOR
             && info["num_ack_pending"] == DELIVERED - ACKNOWLEDGED.len() as u64
             && info["num_pending"] == MESSAGES - DELIVERED;
-        ensure!(stands, "{stream}: {info}");
+        ensure!(state_matches, "{stream}: {info}");
 
-        let open = (1..=MESSAGES).filter(|sequence| !ACKNOWLEDGED.contains(sequence));
+        let unacked = (1..=MESSAGES).filter(|sequence| !ACKNOWLEDGED.contains(sequence));
         if retention == "limits" {
-            must_hold_numbers(api, stream, 1..=MESSAGES).await?;
+            check_numbered_messages(api, stream, 1..=MESSAGES).await?;
         } else {
-            must_hold_numbers(api, stream, open.clone()).await?;
+            check_numbered_messages(api, stream, unacked.clone()).await?;
         }
         // Unacknowledged deliveries are past their `ack_wait`, so they are redelivered.
-        let wanted: BTreeMap<_, _> = open
+        let expected: BTreeMap<_, _> = unacked
             .map(|sequence| (sequence, if sequence <= DELIVERED { 2 } else { 1 }))
             .collect();
-        let mut came = BTreeMap::new();
-        for message in fetch(api, stream, wanted.len() as u64).await? {
-            came.insert(message.delivery(3)?, message.deliveries()?);
+        let mut deliveries = BTreeMap::new();
+        for message in fetch(api, stream, expected.len() as u64).await? {
+            deliveries.insert(message.delivery(3)?, message.deliveries()?);
             acknowledge(api, &message).await?;
         }
-        ensure!(came == wanted, "{stream}: {came:?}");
+        ensure!(deliveries == expected, "{stream}: {deliveries:?}");
         let kept = if retention == "limits" { MESSAGES } else { 0 };
         api.until_state(stream, |state| state["messages"] == kept).await?;
     }
-    let sid = api.subscribe(PUSHED_TO).await?;
-    for wanted in numbers(DELIVERED + 1..=MESSAGES) {
+    let sid = api.subscribe(DELIVER_SUBJECT).await?;
+    for expected in numbers(DELIVERED + 1..=MESSAGES) {
         let message = api.next(&sid).await?;
-        ensure!(message.text() == wanted, "{message:?} in the place of {wanted}");
+        ensure!(
+            message.text() == expected,
+            "{message:?} in the place of {expected}"
+        );
     }
     Ok(())
 }
@@ -106,7 +109,7 @@ async fn fetch(api: &mut Api, stream: &str, count: u64) -> Result<Vec<Message>> 
 }
 
 async fn acknowledge(api: &mut Api, message: &Message) -> Result<()> {
-    let answer = api.request(&message.reply, &[], b"+ACK").await?;
-    ensure!(answer.status().is_none(), "{answer:?}");
+    let response = api.request(&message.reply, &[], b"+ACK").await?;
+    ensure!(response.status().is_none(), "{response:?}");
     Ok(())
 }

@@ -20,10 +20,10 @@ use mainstem_tests::server::{Launch, Signal};
 
 /// Files excluded from the archive: RocksDB's info logs and option dumps, which contain local paths, and the broker's reserved
 /// disk space.
-const LEFT_OUT: [&str; 3] = ["LOG*", "OPTIONS*", "ballast"];
+const EXCLUDED_FILES: [&str; 3] = ["LOG*", "OPTIONS*", "ballast"];
 
-fn stores() -> PathBuf {
-    mainstem_tests::package_folder().join("stores")
+fn stores_dir() -> PathBuf {
+    mainstem_tests::package_dir().join("stores")
 }
 
 fn tar(arguments: impl FnOnce(&mut Command) -> &mut Command) -> Result<()> {
@@ -32,9 +32,9 @@ fn tar(arguments: impl FnOnce(&mut Command) -> &mut Command) -> Result<()> {
     Ok(())
 }
 
-async fn opens_whole(packed: &Path) -> Result<()> {
+async fn check_archived_store(archive: &Path) -> Result<()> {
     let launch = Launch::jetstream(&binaries::broker()?, "")?;
-    tar(|tar| tar.arg("-xzf").arg(packed).arg("-C").arg(launch.folder()))?;
+    tar(|tar| tar.arg("-xzf").arg(archive).arg("-C").arg(launch.dir()))?;
     let server = launch.start()?;
     let mut api = Api::open(&server).await?;
     streams::check(&mut api).await?;
@@ -43,13 +43,13 @@ async fn opens_whole(packed: &Path) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_store_of_an_older_broker_opens_whole() -> Result<()> {
+async fn stores_of_older_brokers_open_intact() -> Result<()> {
     let mut count = 0;
-    for file in std::fs::read_dir(stores())? {
-        let packed = file?.path();
-        opens_whole(&packed)
+    for file in std::fs::read_dir(stores_dir())? {
+        let archive = file?.path();
+        check_archived_store(&archive)
             .await
-            .map_err(|error| error.context(packed.display().to_string()))?;
+            .map_err(|error| error.context(archive.display().to_string()))?;
         count += 1;
     }
     ensure!(count > 0, "there is no store");
@@ -62,18 +62,18 @@ async fn a_store_of_an_older_broker_opens_whole() -> Result<()> {
 async fn a_store_is_written() -> Result<()> {
     let mut server = Launch::jetstream(&binaries::previous()?, "")?.start()?;
     let mut api = Api::open(&server).await?;
-    streams::begin(&mut api).await?;
+    streams::write_first_half(&mut api).await?;
     consumers::write(&mut api).await?;
-    buckets::begin(&server).await?;
+    buckets::write_first_half(&server).await?;
     server.restart(Signal::TERM)?;
-    streams::go_on(&mut Api::open(&server).await?).await?;
-    buckets::go_on(&server).await?;
+    streams::write_second_half(&mut Api::open(&server).await?).await?;
+    buckets::write_second_half(&server).await?;
     server.signal(Signal::KILL)?;
     server.await_exit()?;
-    std::fs::create_dir_all(stores())?;
-    let packed = stores().join("new.tar.gz");
+    std::fs::create_dir_all(stores_dir())?;
+    let archive = stores_dir().join("new.tar.gz");
     tar(|tar| {
-        tar.args(LEFT_OUT.map(|name| format!("--exclude={name}")))
+        tar.args(EXCLUDED_FILES.map(|name| format!("--exclude={name}")))
             .args([
                 "--sort=name",
                 "--owner=0",
@@ -82,9 +82,9 @@ async fn a_store_is_written() -> Result<()> {
                 "--mtime=@0",
             ])
             .arg("-C")
-            .arg(server.folder())
+            .arg(server.dir())
             .arg("-czf")
-            .arg(packed)
+            .arg(archive)
             .arg("store")
     })
 }

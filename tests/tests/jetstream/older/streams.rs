@@ -35,7 +35,7 @@ const FULL_MESSAGES: u64 = 10;
 const ASYNC: &str = "ASYNC";
 const MEMORY: &str = "MEMORY";
 
-pub async fn begin(api: &mut Api) -> Result<()> {
+pub async fn write_first_half(api: &mut Api) -> Result<()> {
     let config = json!({"allow_direct": true, "duplicate_window": CENTURY_NS});
     api.stream(FILE, config).await?;
     publish(api, 1..=MESSAGES / 2).await?;
@@ -54,11 +54,11 @@ pub async fn begin(api: &mut Api) -> Result<()> {
     api.fill(&format!("{ASYNC}.a"), 50).await
 }
 
-pub async fn go_on(api: &mut Api) -> Result<()> {
+pub async fn write_second_half(api: &mut Api) -> Result<()> {
     publish(api, MESSAGES / 2 + 1..=MESSAGES).await?;
     for sequence in REMOVED {
         let body = json!({"seq": sequence, "no_erase": sequence % 2 == 0});
-        api.done(&format!("STREAM.MSG.DELETE.{FILE}"), &body).await?;
+        api.call_ok(&format!("STREAM.MSG.DELETE.{FILE}"), &body).await?;
     }
     api.stream(MEMORY, json!({"storage": "memory"})).await?;
     api.fill(&format!("{MEMORY}.a"), 10).await
@@ -75,14 +75,18 @@ async fn publish(api: &mut Api, sequences: impl Iterator<Item = u64>) -> Result<
 }
 
 pub async fn check(api: &mut Api) -> Result<()> {
-    let held = held(api, FILE).await?;
-    let wanted = (1..=MESSAGES).filter(|sequence| !REMOVED.contains(sequence));
-    ensure!(held.keys().copied().eq(wanted), "{:?} are left", held.keys());
-    for (sequence, message) in held {
-        let is_whole = message.header("Nats-Subject") == Some(&subject(sequence))
+    let messages = read_messages(api, FILE).await?;
+    let expected = (1..=MESSAGES).filter(|sequence| !REMOVED.contains(sequence));
+    ensure!(
+        messages.keys().copied().eq(expected),
+        "{:?} are left",
+        messages.keys()
+    );
+    for (sequence, message) in messages {
+        let is_intact = message.header("Nats-Subject") == Some(&subject(sequence))
             && message.header("Color") == Some("blue")
             && message.payload == payload(sequence).as_bytes();
-        ensure!(is_whole, "{sequence} is {message:?}");
+        ensure!(is_intact, "{sequence} is {message:?}");
     }
     for sequence in 1..=MESSAGES {
         let id = sequence.to_string();
@@ -94,51 +98,53 @@ pub async fn check(api: &mut Api) -> Result<()> {
     ensure!(api.stored(&subject(1), "new").await? == MESSAGES + 1);
 
     let latest = 100 - LATEST_SUBJECTS * LATEST_KEPT + 1..=100;
-    must_hold_numbers(api, LATEST, latest).await?;
-    must_hold_numbers(api, FULL, 1..=FULL_MESSAGES).await?;
+    check_numbered_messages(api, LATEST, latest).await?;
+    check_numbered_messages(api, FULL, 1..=FULL_MESSAGES).await?;
     let ack = api.put(&format!("{FULL}.a"), &[], "one more").await?;
     ensure!(ack["error"]["err_code"] == 10077, "{ack}");
-    must_hold_numbers(api, ASYNC, 1..=50).await?;
-    api.refused(10059, &format!("STREAM.INFO.{MEMORY}"), &Value::Null)
+    check_numbered_messages(api, ASYNC, 1..=50).await?;
+    api.call_refused(10059, &format!("STREAM.INFO.{MEMORY}"), &Value::Null)
         .await?;
     Ok(())
 }
 
 /// Checks that the stream holds exactly `sequences`, and that each payload is its own sequence number.
-pub async fn must_hold_numbers(
+pub async fn check_numbered_messages(
     api: &mut Api,
     stream: &str,
     sequences: impl IntoIterator<Item = u64>,
 ) -> Result<()> {
-    let held = held(api, stream).await?;
-    let held = held.iter().map(|(sequence, message)| (*sequence, message.text()));
-    let wanted = sequences
+    let messages = read_messages(api, stream).await?;
+    let messages = messages
+        .iter()
+        .map(|(sequence, message)| (*sequence, message.text()));
+    let expected = sequences
         .into_iter()
         .map(|sequence| (sequence, sequence.to_string()));
-    let (held, wanted): (Vec<_>, Vec<_>) = (held.collect(), wanted.collect());
-    ensure!(held == wanted, "{stream} has {held:?}");
+    let (messages, expected): (Vec<_>, Vec<_>) = (messages.collect(), expected.collect());
+    ensure!(messages == expected, "{stream} has {messages:?}");
     Ok(())
 }
 
 /// Reads all messages of a stream, keyed by sequence.
-async fn held(api: &mut Api, stream: &str) -> Result<BTreeMap<u64, Message>> {
+async fn read_messages(api: &mut Api, stream: &str) -> Result<BTreeMap<u64, Message>> {
     let state = api.state(stream).await?;
     let last = state["last_seq"].as_u64().context("a sequence")?;
-    let mut held = BTreeMap::new();
+    let mut messages = BTreeMap::new();
     for sequence in 1..=last {
         let body = json!({"seq": sequence}).to_string();
         let subject = format!("$JS.API.DIRECT.GET.{stream}");
-        let answer = api.request(&subject, &[], body.as_bytes()).await?;
-        match answer.status() {
-            None => held.insert(sequence, answer),
+        let response = api.request(&subject, &[], body.as_bytes()).await?;
+        match response.status() {
+            None => messages.insert(sequence, response),
             Some(404) => None,
-            Some(_) => anyhow::bail!("{stream} {sequence}: {answer:?}"),
+            Some(_) => anyhow::bail!("{stream} {sequence}: {response:?}"),
         };
     }
     ensure!(
-        state["messages"] == held.len(),
+        state["messages"] == messages.len(),
         "{} were found: {state}",
-        held.len()
+        messages.len()
     );
-    Ok(held)
+    Ok(messages)
 }

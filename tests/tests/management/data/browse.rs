@@ -182,7 +182,7 @@ fn schemas_decode_without_rounding() -> Result<()> {
     let (server, admin) = start()?;
     assert_eq!(admin.get("schemas")?["total"], 0);
     admin.topic("t", 1, json!({}))?;
-    let registry = Client::of(&server, "registry")?.login("admin", "admin");
+    let registry = Client::for_api(&server, "registry")?.login("admin", "admin");
     let cases = [
         (
             "AVRO",
@@ -244,7 +244,7 @@ fn schemas_decode_without_rounding() -> Result<()> {
         admin.get("schemas/version?subject=j&version=1")?["schema"],
         cases[2].2
     );
-    let limited = User::of(&server, "limited")?;
+    let limited = User::new(&server, "limited")?;
     assert_eq!(column(&limited.get("schemas")?, "/subject"), "j t-value");
     assert_eq!(limited.fetch("schemas/version?subject=secret-value")?.status, 403);
     Ok(())
@@ -311,7 +311,7 @@ fn no_role_reads_a_denied_subject() -> Result<()> {
             .ok()?;
     }
     for name in ["limited", "viewer"] {
-        let user = User::of(&server, name)?;
+        let user = User::new(&server, name)?;
         for source in ["kind=stream&name=a", "kind=stream&name=copy", "kind=retained"] {
             assert_eq!(
                 [admin.browse(source)?, user.browse(source)?],
@@ -345,7 +345,7 @@ fn no_role_reads_a_denied_subject() -> Result<()> {
     }
     admin.stream("mirror", json!({"subjects": [], "mirror": {"name": "a"}}))?;
     admin.await_messages("kind=topic&name=mirror", "open secret")?;
-    let limited = User::of(&server, "limited")?;
+    let limited = User::new(&server, "limited")?;
     for source in ["kind=queue&name=dead", "kind=topic&name=mirror"] {
         assert_eq!(limited.browse(source)?, "open");
         assert_eq!(

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use mainstem_tests::http::Client;
 use mainstem_tests::protocols::{Client as _, Message, Nats, Property, Protocol, retry};
-use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
 use super::{User, column, start, text};
@@ -14,7 +14,7 @@ const DEAD: &str = "kind=queue&name=dead&limit=1000";
 #[test]
 fn publishing_needs_a_role_and_a_permission() -> Result<()> {
     let (server, admin) = start()?;
-    let (limited, viewer) = (User::of(&server, "limited")?, User::of(&server, "viewer")?);
+    let (limited, viewer) = (User::new(&server, "limited")?, User::new(&server, "viewer")?);
     admin.stream("a", json!({}))?;
     admin.topic("secret", 1, json!({}))?;
     admin.work_queue("secret")?;
@@ -71,7 +71,7 @@ fn a_confirmed_message_reaches_its_stream_without_a_pub_ack() -> Result<()> {
     let (server, admin) = start()?;
     admin.stream("a", json!({}))?;
     admin.stream("silent", json!({"no_ack": true}))?;
-    let gateway = Client::of(&server, "http")?.login("admin", "admin");
+    let gateway = Client::for_api(&server, "http")?.login("admin", "admin");
     admin
         .publish("subject", "a.x", "1", json!({"reply_to": "r"}))?
         .ok()?;
@@ -118,13 +118,13 @@ fn dead_letters_return_only_to_their_own_queues() -> Result<()> {
         "null jobs secret gone jobs"
     );
     assert_eq!(
-        User::of(&server, "viewer")?
+        User::new(&server, "viewer")?
             .post(REPLAY, json!({"queue": "dead"}))?
             .status,
         403
     );
 
-    let limited = User::of(&server, "limited")?;
+    let limited = User::new(&server, "limited")?;
     for (position, status) in [(1, 409), (3, 403), (4, 404), (5, 200), (5, 404)] {
         assert_eq!(
             limited
@@ -192,7 +192,7 @@ fn a_crash_during_a_replay_loses_and_duplicates_nothing() -> Result<()> {
     admin.browse(&format!("{jobs}&limit=1&wait_ms=5000"))?;
     server.restart(Signal::KILL)?;
 
-    let admin = User::of(&server, "admin")?;
+    let admin = User::new(&server, "admin")?;
     admin.replay_all()?;
     assert_eq!(
         [admin.browse(dead)?, admin.browse(jobs)?],
@@ -202,7 +202,7 @@ fn a_crash_during_a_replay_loses_and_duplicates_nothing() -> Result<()> {
 }
 
 #[test]
-fn a_group_without_members_can_be_moved() -> Result<()> {
+fn offsets_of_a_group_without_members_can_be_reset() -> Result<()> {
     let (server, admin) = start()?;
     admin.topic("secret", 2, json!({"mainstem.to": "out"}))?;
     for payload in ["0", "1", "2"] {
@@ -235,11 +235,11 @@ fn a_group_without_members_can_be_moved() -> Result<()> {
         403
     );
     assert_eq!(
-        reset(&User::of(&server, "limited")?, "g", json!({"to": "latest"}))?.status,
+        reset(&User::new(&server, "limited")?, "g", json!({"to": "latest"}))?.status,
         403
     );
 
-    let rest = Client::of(&server, "rest")?
+    let rest = Client::for_api(&server, "rest")?
         .login("admin", "admin")
         .with("content-type", "application/vnd.kafka.v2+json");
     rest.json("POST", "/consumers/g", &json!({"name": "one", "format": "json"}))?
@@ -250,7 +250,7 @@ fn a_group_without_members_can_be_moved() -> Result<()> {
         &json!({"topics": ["secret"]}),
     )?
     .ok()?;
-    let records = retry(PATIENCE, || {
+    let records = retry(WAIT_TIMEOUT, || {
         let records = rest.get("/consumers/g/instances/one/records")?.ok()?;
         ensure!(records != json!([]), "no records");
         Ok(records)
@@ -261,7 +261,7 @@ fn a_group_without_members_can_be_moved() -> Result<()> {
 }
 
 #[test]
-fn a_consumer_can_be_moved() -> Result<()> {
+fn a_consumer_position_can_be_reset() -> Result<()> {
     let (server, admin) = start()?;
     admin.stream("a", json!({}))?;
     for payload in ["1", "2", "3"] {
@@ -290,7 +290,7 @@ fn a_consumer_can_be_moved() -> Result<()> {
     }
     for name in ["limited", "viewer"] {
         assert_eq!(
-            reset(&User::of(&server, name)?, json!({"to": "latest"}))?.status,
+            reset(&User::new(&server, name)?, json!({"to": "latest"}))?.status,
             403
         );
     }

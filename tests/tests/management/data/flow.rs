@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use mainstem_tests::kafka;
 use mainstem_tests::protocols::{Client as _, Mqtt, Nats, Protocol, retry};
-use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
 use super::{User, column, start, text};
 
 /// Waits until the flow has exactly these edges, written as `PARENT > KIND NAME TOTAL/LAG`.
 fn await_flow(user: &User, query: &str, expected: &[&str]) -> Result<Value> {
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         let flow = user.get(&format!("flow?{query}"))?;
         let node = |id: &Value| {
             flow["nodes"]
@@ -47,7 +47,7 @@ fn await_flow(user: &User, query: &str, expected: &[&str]) -> Result<Value> {
 }
 
 #[test]
-fn a_flow_shows_all_that_received_a_real_message() -> Result<()> {
+fn a_flow_shows_every_destination_of_a_published_message() -> Result<()> {
     let (_server, admin) = start()?;
     let mut nats = Nats::connect(&admin.endpoint)?;
     admin.stream("a", json!({"subject_transform": {"src": "a.*", "dest": "a.in.{{wildcard(1)}}"}, "republish": {"src": ">", "dest": "again.>"}}))?;
@@ -150,7 +150,7 @@ fn exchanges_route_by_key_and_headers_within_permissions() -> Result<()> {
     ];
     await_flow(&admin, "kind=exchange&name=in&key=a.x", &edges)?;
 
-    let limited = User::of(&server, "limited")?;
+    let limited = User::new(&server, "limited")?;
     assert_ne!(
         await_flow(&limited, "kind=exchange&name=in&key=a.x", &edges[..1])?["warnings"],
         json!([])
@@ -179,24 +179,24 @@ fn a_bridge_appears_with_its_remote_topic() -> Result<()> {
         "bridges: [{{name: hub, address: '127.0.0.1:{}', topics: {topics}}}]",
         hub.address("mqtt")?.port()
     ))?;
-    let user = User::of(&edge, "admin")?;
+    let user = User::new(&edge, "admin")?;
     let flow = await_flow(&user, "kind=mqtt&name=a/x", &["a.x > bridge hub 0/0"])?;
     assert_eq!(flow["edges"][0]["label"], "as plant/a/x");
     await_flow(&user, "kind=mqtt&name=b/x", &[]).map(drop)
 }
 
 #[test]
-fn any_node_serves_the_whole_cluster_and_survives_a_loss() -> Result<()> {
+fn any_node_serves_cluster_wide_data_even_after_a_node_fails() -> Result<()> {
     let mut nodes = kafka::start_cluster()?;
     let users = nodes
         .iter()
-        .map(|node| User::of(node, "admin"))
+        .map(|node| User::new(node, "admin"))
         .collect::<Result<Vec<_>>>()?;
     // With one replica, the other two nodes must read the stream remotely.
-    retry(PATIENCE, || users[0].stream("a", json!({})))?;
-    retry(PATIENCE, || users[0].work_queue("jobs"))?;
+    retry(WAIT_TIMEOUT, || users[0].stream("a", json!({})))?;
+    retry(WAIT_TIMEOUT, || users[0].work_queue("jobs"))?;
     let once = json!({"headers": [{"name": "Nats-Msg-Id", "value": "1"}]});
-    retry(PATIENCE, || {
+    retry(WAIT_TIMEOUT, || {
         users[1].publish("subject", "a.x", "1", once.clone())?.ok()
     })?;
     let mut subscriber = Nats::connect(&users[2].endpoint)?;
@@ -204,7 +204,7 @@ fn any_node_serves_the_whole_cluster_and_survives_a_loss() -> Result<()> {
     for user in &users {
         user.await_messages("kind=stream&name=a", "1")?;
         user.await_messages("kind=topic&name=a", "1")?;
-        let reset = retry(PATIENCE, || {
+        let reset = retry(WAIT_TIMEOUT, || {
             user.post(
                 "offsets/reset",
                 json!({"group": "g", "topic": "a", "to": "earliest"}),

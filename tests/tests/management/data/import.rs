@@ -39,10 +39,10 @@ impl User {
 }
 
 #[test]
-fn a_queue_regains_properties_header_types_and_routes() -> Result<()> {
+fn a_queue_import_restores_properties_header_types_and_routes() -> Result<()> {
     let server = kafka::start(USERS)?;
-    let admin = User::of(&server, "admin")?;
-    let rabbit = Client::of(&server, "management")?.login("admin", "admin");
+    let admin = User::new(&server, "admin")?;
+    let rabbit = Client::for_api(&server, "management")?.login("admin", "admin");
     for name in ["saved", "restored", "copied", "older"] {
         admin
             .post(
@@ -95,9 +95,9 @@ fn a_queue_regains_properties_header_types_and_routes() -> Result<()> {
 }
 
 #[test]
-fn a_topic_regains_partitions_binary_keys_and_null_values() -> Result<()> {
+fn a_topic_import_restores_partitions_binary_keys_and_null_values() -> Result<()> {
     let server = kafka::start(USERS)?;
-    let admin = User::of(&server, "admin")?;
+    let admin = User::new(&server, "admin")?;
     for (name, partitions) in [("saved", 8), ("restored", 8), ("small", 1)] {
         admin.topic(name, partitions, json!({}))?;
     }
@@ -120,10 +120,10 @@ fn a_topic_regains_partitions_binary_keys_and_null_values() -> Result<()> {
 }
 
 #[test]
-fn streams_buckets_and_retained_values_return_on_another_broker() -> Result<()> {
+fn streams_buckets_and_retained_values_import_into_another_broker() -> Result<()> {
     let servers = [kafka::start(USERS)?, kafka::start(USERS)?];
-    let old = User::of(&servers[0], "admin")?;
-    let new = User::of(&servers[1], "admin")?;
+    let old = User::new(&servers[0], "admin")?;
+    let new = User::new(&servers[1], "admin")?;
     for admin in [&old, &new] {
         admin.stream("S", json!({"subjects": ["a.>"]}))?;
         admin.post("buckets", json!({"name": "B"}))?.ok()?;
@@ -166,8 +166,8 @@ fn streams_buckets_and_retained_values_return_on_another_broker() -> Result<()> 
 #[test]
 fn an_import_cannot_exceed_the_users_permissions() -> Result<()> {
     let server = kafka::start(USERS)?;
-    let admin = User::of(&server, "admin")?;
-    let limited = User::of(&server, "limited")?;
+    let admin = User::new(&server, "admin")?;
+    let limited = User::new(&server, "limited")?;
     admin.stream("S", json!({"subjects": ["a.>"]}))?;
     admin.stream("OTHER", json!({"subjects": ["b.>"]}))?;
     admin.topic("secret", 1, json!({}))?;
@@ -199,7 +199,7 @@ fn an_import_cannot_exceed_the_users_permissions() -> Result<()> {
         let response = limited.import(target, &message)?;
         assert_eq!(response.status, status, "{target} {message}: {}", response.text());
     }
-    let viewer = User::of(&server, "viewer")?;
+    let viewer = User::new(&server, "viewer")?;
     assert_eq!(viewer.import("kind=queue&name=open", &to(""))?.status, 403);
 
     let mut foreign = to("a.secret");

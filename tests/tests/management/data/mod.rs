@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::{Client, Response};
 use mainstem_tests::kafka;
 use mainstem_tests::protocols::{Amqp, Endpoint, Nats, retry};
-use mainstem_tests::server::{PATIENCE, Server};
+use mainstem_tests::server::{Server, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
 const USERS: &str = "
@@ -32,10 +32,10 @@ struct User {
 }
 
 impl User {
-    fn of(server: &Server, name: &str) -> Result<Self> {
+    fn new(server: &Server, name: &str) -> Result<Self> {
         let endpoint = crate::support::endpoint(server, name)?;
         Ok(Self {
-            http: Client::of(server, "console")?.login(name, name),
+            http: Client::for_api(server, "console")?.login(name, name),
             endpoint,
         })
     }
@@ -67,7 +67,7 @@ impl User {
     }
 
     fn await_messages(&self, query: &str, expected: &str) -> Result<()> {
-        retry(PATIENCE, || {
+        retry(WAIT_TIMEOUT, || {
             let found = self.browse(query)?;
             ensure!(found == expected, "{query}: {found:?} instead of {expected:?}");
             Ok(())
@@ -89,7 +89,7 @@ impl User {
 
     /// Repeats a replay of the queue `dead` until nothing is left.
     fn replay_all(&self) -> Result<()> {
-        retry(PATIENCE, || {
+        retry(WAIT_TIMEOUT, || {
             let report = self.post("dead-letters/replay", json!({"queue": "dead"}))?.ok()?;
             ensure!(report["cursor"].is_null() && report["skipped"] == 0, "{report}");
             Ok(())
@@ -113,7 +113,7 @@ impl User {
 
 fn start() -> Result<(Server, User)> {
     let server = kafka::start(USERS)?;
-    let admin = User::of(&server, "admin")?;
+    let admin = User::new(&server, "admin")?;
     Ok((server, admin))
 }
 

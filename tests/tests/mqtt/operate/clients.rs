@@ -6,7 +6,7 @@ use mainstem_tests::mqtt::{Broker, Login, Publish, Version, address};
 use mainstem_tests::watch;
 use serde_json::{Value, json};
 
-use super::{complaint, listed, printed};
+use super::{json_of, stderr_of, stdout_of};
 
 const ACCOUNTS: &str = r#"
 auth:
@@ -23,10 +23,10 @@ fn ids(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn monitoring_shows_who_is_there_and_who_is_away() -> Result<()> {
+async fn mqttz_lists_connected_and_offline_clients() -> Result<()> {
     let broker = Broker::start()?;
     let server = &broker.server;
-    let away = Login::v5("away/1").keeping();
+    let away = Login::v5("away/1").persistent();
     let mut session = away.connect(broker.address()?).await?;
     session.subscribe("a/#", 1).await?;
     session.disconnect().await?;
@@ -90,10 +90,10 @@ async fn monitoring_shows_who_is_there_and_who_is_away() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_nodes_are_asked() -> Result<()> {
+async fn list_and_kick_cover_all_nodes() -> Result<()> {
     let cluster = Cluster::start_with(3, "mqtt { listen: \"127.0.0.1:-1\" }").await?;
     let away = Login::v5("away")
-        .keeping()
+        .persistent()
         .connect(address(cluster.node(0))?)
         .await?;
     away.disconnect().await?;
@@ -103,19 +103,19 @@ async fn all_nodes_are_asked() -> Result<()> {
     .await?;
     let mut clients = Vec::new();
     for number in 0..cluster.len() {
-        let login = Login::v5(&format!("c{number}")).keeping();
+        let login = Login::v5(&format!("c{number}")).persistent();
         clients.push(login.connect(address(cluster.node(number))?).await?);
     }
     for number in 0..cluster.len() {
-        let list = listed(cluster.node(number), &["clients"])?;
+        let list = json_of(cluster.node(number), &["clients"])?;
         assert_eq!(ids(&list), ["away", "c0", "c1", "c2"], "{list}");
         let nodes = (1..4).map(|at| list[at]["node"].as_str().unwrap_or_default());
         assert_eq!(nodes.collect::<Vec<_>>(), ["n0", "n1", "n2"], "{list}");
     }
-    printed(cluster.node(0), &["kick", "c2", "--forget"])?;
-    assert_eq!(clients[2].end().await?, Some(0x98));
+    stdout_of(cluster.node(0), &["kick", "c2", "--forget"])?;
+    assert_eq!(clients[2].await_close().await?, Some(0x98));
     let back = Login::v5("c2")
-        .keeping()
+        .persistent()
         .connect(address(cluster.node(1))?)
         .await?;
     ensure!(!back.session_present, "its session is still there");
@@ -123,13 +123,13 @@ async fn all_nodes_are_asked() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_client_is_cut() -> Result<()> {
+async fn kick_disconnects_and_forget_deletes_the_session() -> Result<()> {
     let broker = Broker::start()?;
     let server = &broker.server;
-    let login = Login::v5("c").keeping();
+    let login = Login::v5("c").persistent();
     let mut client = login.connect(broker.address()?).await?;
-    printed(server, &["kick", "c"])?;
-    assert_eq!(client.end().await?, Some(0x98));
+    stdout_of(server, &["kick", "c"])?;
+    assert_eq!(client.await_close().await?, Some(0x98));
     let mut client = login.connect(broker.address()?).await?;
     ensure!(
         client.session_present,
@@ -140,21 +140,21 @@ async fn a_client_is_cut() -> Result<()> {
     // `--forget` also deletes the sessions of offline clients.
     let will = Publish::new("will", "said").qos(1);
     let late = Login::v5("late")
-        .keeping()
+        .persistent()
         .will(will.with(mainstem_tests::mqtt::id::WILL_DELAY, 3_000));
     drop(late.connect(broker.address()?).await?);
     let mut watcher = Login::v5("watcher").connect(broker.address()?).await?;
     watcher.subscribe("will", 1).await?;
     for id in ["c", "late"] {
-        printed(server, &["kick", id, "--forget"])?;
+        stdout_of(server, &["kick", id, "--forget"])?;
     }
     // Ending a session publishes its delayed will.
-    assert_eq!(watcher.take().await?.said(), "said");
+    assert_eq!(watcher.take().await?.payload_text(), "said");
     ensure!(
         !login.connect(broker.address()?).await?.session_present,
         "it is still there"
     );
-    let complaint = complaint(server, &["kick", "no\u{1b}body"])?;
+    let complaint = stderr_of(server, &["kick", "no\u{1b}body"])?;
     ensure!(
         complaint.contains(r"client no\u{1b}body not found"),
         "{complaint}"
@@ -171,27 +171,30 @@ async fn users_see_their_own_account() -> Result<()> {
         login("a").connect(broker.address()?).await?,
         login("b").connect(broker.address()?).await?,
     ];
-    let of = |user: &'static str| ["--user", user, "--password", user];
+    let credentials = |user: &'static str| ["--user", user, "--password", user];
     for (user, wanted) in [
         ("a", vec!["of-a"]),
         ("b", vec!["of-b"]),
         ("sys", vec!["of-a", "of-b"]),
     ] {
-        let list = listed(server, &[&of(user)[..], &["clients"]].concat())?;
+        let list = json_of(server, &[&credentials(user)[..], &["clients"]].concat())?;
         assert_eq!(ids(&list), wanted, "{user}: {list}");
     }
-    let refused = complaint(server, &[&of("a")[..], &["clients", "--account", "B"]].concat())?;
-    ensure!(refused.contains("system account"), "{refused}");
-    complaint(server, &[&of("a")[..], &["kick", "of-b"]].concat())?;
-    // A system account user sees all accounts, so it must name one.
-    let unclear = complaint(server, &[&of("sys")[..], &["kick", "of-b"]].concat())?;
-    ensure!(unclear.contains("--account"), "{unclear}");
-    clients[1].round_trip().await?;
-    printed(
+    let refused = stderr_of(
         server,
-        &[&of("sys")[..], &["kick", "of-b", "--account", "B"]].concat(),
+        &[&credentials("a")[..], &["clients", "--account", "B"]].concat(),
     )?;
-    assert_eq!(clients[1].end().await?, Some(0x98));
+    ensure!(refused.contains("system account"), "{refused}");
+    stderr_of(server, &[&credentials("a")[..], &["kick", "of-b"]].concat())?;
+    // A system account user sees all accounts, so it must name one.
+    let ambiguous = stderr_of(server, &[&credentials("sys")[..], &["kick", "of-b"]].concat())?;
+    ensure!(ambiguous.contains("--account"), "{ambiguous}");
+    clients[1].round_trip().await?;
+    stdout_of(
+        server,
+        &[&credentials("sys")[..], &["kick", "of-b", "--account", "B"]].concat(),
+    )?;
+    assert_eq!(clients[1].await_close().await?, Some(0x98));
     clients[0].round_trip().await?;
     Ok(())
 }

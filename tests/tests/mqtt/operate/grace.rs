@@ -5,11 +5,11 @@ use mainstem_tests::mqtt::{Broker, Login, Publish};
 use mainstem_tests::server::Signal;
 
 #[tokio::test]
-async fn who_is_back_in_time_keeps_the_will_to_itself() -> Result<()> {
+async fn reconnecting_within_the_grace_period_cancels_the_will() -> Result<()> {
     for signal in [Signal::TERM, Signal::KILL] {
         let mut broker = Broker::start_with("mqtt: { return_grace: 3s }")?;
         let with_will = |name: &str| Login::v5(name).will(Publish::new("will", name).qos(1));
-        let watcher = Login::v5("watcher").keeping();
+        let watcher = Login::v5("watcher").persistent();
         let mut watching = watcher.connect(broker.address()?).await?;
         watching.subscribe("will", 1).await?;
         let clients = [
@@ -21,7 +21,7 @@ async fn who_is_back_in_time_keeps_the_will_to_itself() -> Result<()> {
         let back = with_will("back").connect(broker.address()?).await?;
         let mut watching = watcher.connect(broker.address()?).await?;
         ensure!(watching.session_present, "no session");
-        assert_eq!(watching.take().await?.said(), "stays away", "{signal:?}");
+        assert_eq!(watching.take().await?.payload_text(), "stays away", "{signal:?}");
         back.disconnect().await?;
     }
     Ok(())
@@ -50,7 +50,7 @@ async fn a_held_will_does_not_replace_a_newer_retained_value() -> Result<()> {
         }
         broker.server.await_log("a newer value is retained")?;
         renamed.subscribe("back", 1).await?;
-        assert_eq!(renamed.take().await?.said(), "online");
+        assert_eq!(renamed.take().await?.payload_text(), "online");
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! MQTT operations: `/mqttz`, `mainstem mqtt`, `$SYS` topics, metrics and startup log messages.
 
 mod clients;
+mod config_conflicts;
 mod grace;
-mod misfits;
 mod retained;
 mod sys;
 mod trace;
@@ -16,10 +16,10 @@ use serde_json::Value;
 
 /// Builds a `mainstem mqtt` command for `server`.
 fn command(server: &Server, arguments: &[&str]) -> Result<Command> {
-    command_of("mqtt", server, arguments)
+    subcommand("mqtt", server, arguments)
 }
 
-fn command_of(name: &str, server: &Server, arguments: &[&str]) -> Result<Command> {
+fn subcommand(name: &str, server: &Server, arguments: &[&str]) -> Result<Command> {
     // Resolve symbolic links: the binary acts as `nats-server` when it is invoked under that name.
     let program = std::fs::canonicalize(binaries::broker()?)?;
     let mut command = Command::new(program);
@@ -35,21 +35,21 @@ fn run(server: &Server, arguments: &[&str]) -> Result<Output> {
 }
 
 /// Runs a command that must succeed, and returns its stdout.
-fn printed(server: &Server, arguments: &[&str]) -> Result<String> {
+fn stdout_of(server: &Server, arguments: &[&str]) -> Result<String> {
     let output = run(server, arguments)?;
-    let complained = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{arguments:?}: {complained}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{arguments:?}: {stderr}");
     Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Runs a command with `--json`, and parses its output.
-fn listed(server: &Server, arguments: &[&str]) -> Result<Value> {
-    let text = printed(server, &[arguments, &["--json"]].concat())?;
+fn json_of(server: &Server, arguments: &[&str]) -> Result<Value> {
+    let text = stdout_of(server, &[arguments, &["--json"]].concat())?;
     Ok(serde_json::from_str(&text)?)
 }
 
 /// Runs a command that must fail, and returns its stderr.
-fn complaint(server: &Server, arguments: &[&str]) -> Result<String> {
+fn stderr_of(server: &Server, arguments: &[&str]) -> Result<String> {
     let output = run(server, arguments)?;
     ensure!(!output.status.success(), "{arguments:?} succeeds");
     Ok(String::from_utf8(output.stderr)?)

@@ -4,10 +4,10 @@ use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish};
 use mainstem_tests::watch;
 
-use super::{complaint, listed, printed};
+use super::{json_of, stderr_of, stdout_of};
 
 #[tokio::test]
-async fn retained_messages_are_looked_after() -> Result<()> {
+async fn the_cli_lists_and_deletes_retained_messages() -> Result<()> {
     let broker = Broker::start()?;
     let server = &broker.server;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
@@ -21,29 +21,29 @@ async fn retained_messages_are_looked_after() -> Result<()> {
             .publish(&Publish::new(topic, payload).qos(1).retained())
             .await?;
     }
-    let list = listed(server, &["retained", "a/#"])?;
+    let list = json_of(server, &["retained", "a/#"])?;
     assert_eq!(
         (&list[0]["topic"], &list[1]["bytes"]),
         (&"a/1".into(), &3.into()),
         "{list}"
     );
-    let shown = printed(server, &["retained", "--payload"])?;
+    let shown = stdout_of(server, &["retained", "--payload"])?;
     ensure!(
         shown.contains("a/2: two\n") && shown.contains(r"b: \u{1b}[2J"),
         "{shown}"
     );
     for text in [
         shown,
-        printed(server, &["retained"])?,
-        printed(server, &["retained", "--json"])?,
+        stdout_of(server, &["retained"])?,
+        stdout_of(server, &["retained", "--json"])?,
     ] {
         ensure!(!text.contains(['\u{1b}', '\u{9b}']), "{text:?}");
     }
-    let refused = complaint(server, &["retained", "a/#", "--delete"])?;
+    let refused = stderr_of(server, &["retained", "a/#", "--delete"])?;
     ensure!(refused.contains("--force"), "{refused}");
-    let refused = complaint(server, &["retained", "a/#/b"])?;
+    let refused = stderr_of(server, &["retained", "a/#/b"])?;
     ensure!(refused.contains("not a valid topic filter"), "{refused}");
-    let deleted = listed(server, &["retained", "a/#", "--delete", "--force"])?;
+    let deleted = json_of(server, &["retained", "a/#", "--delete", "--force"])?;
     assert_eq!(deleted["deleted"], 2);
     client.subscribe("a/#", 1).await?;
     client.publish(&Publish::new("a/x", "end").qos(1)).await?;
@@ -52,8 +52,8 @@ async fn retained_messages_are_looked_after() -> Result<()> {
     client.publish(&Publish::new("b", "").qos(1).retained()).await?;
     watch::until(server, "/jsz?acc=$G&streams=true", |jsz| {
         let streams = jsz["account_details"][0]["stream_detail"].as_array();
-        let of_retained = |stream: &&serde_json::Value| stream["name"] == "$MQTT_rmsgs";
-        let found = streams.into_iter().flatten().find(of_retained);
+        let is_retained_stream = |stream: &&serde_json::Value| stream["name"] == "$MQTT_rmsgs";
+        let found = streams.into_iter().flatten().find(is_retained_stream);
         found.is_some_and(|stream| stream["state"]["messages"] == 1)
     })
     .await?;

@@ -9,12 +9,12 @@ use anyhow::{Context, Result, ensure};
 use futures_util::StreamExt as _;
 use mainstem_tests::clients::mosquitto;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version};
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::WAIT_TIMEOUT;
 
-const OFTEN: &str = "mqtt: { sys_interval: 100ms }";
+const SHORT_INTERVAL: &str = "mqtt: { sys_interval: 100ms }";
 
 #[tokio::test]
-async fn a_subscriber_sees_the_values_at_once_and_then_again_and_again() -> Result<()> {
+async fn sys_values_arrive_on_subscribe_and_then_periodically() -> Result<()> {
     // Values arrive on subscription, without waiting for the next interval.
     let broker = Broker::start_with("mqtt: { sys_interval: 1h }")?;
     let mut command = mosquitto("mosquitto_sub", broker.address()?)?;
@@ -32,20 +32,20 @@ async fn a_subscriber_sees_the_values_at_once_and_then_again_and_again() -> Resu
     assert_eq!(values["clients/connected"], "1");
     ensure!(values["uptime"].ends_with(" seconds"), "{text}");
 
-    let broker = Broker::start_with(OFTEN)?;
+    let broker = Broker::start_with(SHORT_INTERVAL)?;
     for version in Version::ALL {
         let mut client = Login::new(version, "c").connect(broker.address()?).await?;
         client.subscribe("$SYS/broker/clients/connected", 1).await?;
         let first = client.message().await?;
         ensure!(
-            (first.said(), first.retain, first.qos) == ("1", true, 0),
+            (first.payload_text(), first.retain, first.qos) == ("1", true, 0),
             "{first:?}"
         );
         let other = Login::v5("other").connect(broker.address()?).await?;
         loop {
             let next = client.message().await?;
             ensure!(!next.retain, "{next:?}");
-            if next.said() == "2" {
+            if next.payload_text() == "2" {
                 break;
             }
         }
@@ -56,7 +56,7 @@ async fn a_subscriber_sees_the_values_at_once_and_then_again_and_again() -> Resu
 }
 
 #[tokio::test]
-async fn permissions_say_who_may_read_them() -> Result<()> {
+async fn permissions_apply_to_sys_topics() -> Result<()> {
     let broker = Broker::start_with(
         r#"
 mqtt: { sys_interval: 100ms }
@@ -90,35 +90,35 @@ auth:
 
 /// A catch-all subscription (`>` in NATS, `#` in MQTT) does not receive `$SYS` topics.
 #[tokio::test]
-async fn nobody_gets_them_who_did_not_ask() -> Result<()> {
-    let broker = Broker::start_with(OFTEN)?;
+async fn catch_all_subscriptions_exclude_sys_topics() -> Result<()> {
+    let broker = Broker::start_with(SHORT_INTERVAL)?;
     let nats = async_nats::connect(broker.server.nats_address()?.to_string()).await?;
     let mut all = nats.subscribe(">").await?;
     nats.flush().await?;
-    let mut wild = Login::v5("wild").connect(broker.address()?).await?;
-    wild.subscribe("#", 1).await?;
-    let mut asks = Login::v5("asks").connect(broker.address()?).await?;
-    asks.subscribe("$SYS/broker/uptime", 1).await?;
+    let mut wildcard = Login::v5("wild").connect(broker.address()?).await?;
+    wildcard.subscribe("#", 1).await?;
+    let mut sys_subscriber = Login::v5("asks").connect(broker.address()?).await?;
+    sys_subscriber.subscribe("$SYS/broker/uptime", 1).await?;
     for _ in 0..3 {
-        asks.message().await?;
+        sys_subscriber.message().await?;
     }
-    asks.publish(&Publish::new("end", "end").qos(1)).await?;
+    sys_subscriber.publish(&Publish::new("end", "end").qos(1)).await?;
     loop {
-        let next = tokio::time::timeout(PATIENCE, all.next()).await?;
+        let next = tokio::time::timeout(WAIT_TIMEOUT, all.next()).await?;
         let subject = next.context("the connection is gone")?.subject;
         ensure!(!subject.starts_with("$SYS."), "{subject}");
         if subject.as_str() == "end" {
             break;
         }
     }
-    assert_eq!(wild.message().await?.topic, "end");
+    assert_eq!(wildcard.message().await?.topic, "end");
     Ok(())
 }
 
 #[tokio::test]
 async fn metrics_count_clients_and_messages() -> Result<()> {
     let broker = Broker::start()?;
-    let mut client = Login::v5("c").keeping().connect(broker.address()?).await?;
+    let mut client = Login::v5("c").persistent().connect(broker.address()?).await?;
     let old = Login::new(Version::V3_1_1, "old")
         .connect(broker.address()?)
         .await?;
@@ -126,7 +126,7 @@ async fn metrics_count_clients_and_messages() -> Result<()> {
     client.publish(&Publish::new("a", "x").qos(1).retained()).await?;
     client.message().await?;
     let mut stream = TcpStream::connect(broker.server.address("monitoring")?)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     write!(stream, "GET /metrics HTTP/1.0\r\n\r\n")?;
     let mut metrics = String::new();
     stream.read_to_string(&mut metrics)?;

@@ -7,12 +7,12 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, address};
-use mainstem_tests::server::{PATIENCE, Server, Signal};
+use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use serde_json::Value;
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::time::timeout;
 
-use super::{command, command_of};
+use super::{command, subcommand};
 
 /// A running `mainstem mqtt trace` process.
 struct Trace {
@@ -41,20 +41,20 @@ fn follow(pipe: impl Read + Send + 'static) -> Receiver<String> {
 }
 
 async fn next(lines: &mut Receiver<String>) -> Result<String> {
-    timeout(PATIENCE, lines.recv()).await?.context("it has ended")
+    timeout(WAIT_TIMEOUT, lines.recv()).await?.context("it has ended")
 }
 
 impl Trace {
     async fn start(server: &Server, arguments: &[&str]) -> Result<Self> {
-        Self::of(command(server, &[&["trace"], arguments].concat())?).await
+        Self::spawn(command(server, &[&["trace"], arguments].concat())?).await
     }
 
-    async fn of(mut command: Command) -> Result<Self> {
+    async fn spawn(mut command: Command) -> Result<Self> {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let lines = follow(child.stdout.take().context("stdout")?);
-        let mut said = follow(child.stderr.take().context("stderr")?);
+        let mut stderr = follow(child.stderr.take().context("stderr")?);
         let trace = Self { child, lines };
-        let first = next(&mut said).await?;
+        let first = next(&mut stderr).await?;
         ensure!(first.contains("Ctrl-C"), "{first}");
         Ok(trace)
     }
@@ -79,7 +79,7 @@ impl Trace {
         let pid = rustix::process::Pid::from_raw(i32::try_from(self.child.id())?);
         rustix::process::kill_process(pid.context("a process has an id")?, Signal::INT)?;
         // Stdout closes when the process exits.
-        while timeout(PATIENCE, self.lines.recv()).await?.is_some() {}
+        while timeout(WAIT_TIMEOUT, self.lines.recv()).await?.is_some() {}
         let status = self.child.wait()?;
         ensure!(status.success(), "{status}");
         Ok(())
@@ -87,10 +87,10 @@ impl Trace {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn packets_of_both_directions_are_seen() -> Result<()> {
+async fn packets_are_traced_in_both_directions() -> Result<()> {
     let broker = Broker::start()?;
-    let by_protocol = command_of("trace", &broker.server, &["mqtt", "--client-id", "c", "--json"])?;
-    let mut trace = Trace::of(by_protocol).await?;
+    let by_protocol = subcommand("trace", &broker.server, &["mqtt", "--client-id", "c", "--json"])?;
+    let mut trace = Trace::spawn(by_protocol).await?;
     let mut other = Login::v5("other").connect(broker.address()?).await?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     client.subscribe("a", 1).await?;
@@ -125,32 +125,35 @@ async fn packets_of_both_directions_are_seen() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_is_connected_already_is_seen() -> Result<()> {
+async fn an_already_connected_client_is_traced() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::new(Version::V3_1_1, "c")
         .connect(broker.address()?)
         .await?;
     let mut trace = Trace::start(&broker.server, &["c", "--payload"]).await?;
-    let mut silent = Trace::start(&broker.server, &["c"]).await?;
+    let mut without_payload = Trace::start(&broker.server, &["c"]).await?;
     client.publish(&Publish::new("a/b", "hello\u{1b}").qos(1)).await?;
     let line = trace.line().await?;
     ensure!(
         line.contains("<<- PUBLISH id 1, QoS 1, a/b") && line.ends_with(r"payload 6: hello\u{1b}"),
         "{line}"
     );
-    let line = silent.line().await?;
+    let line = without_payload.line().await?;
     ensure!(line.ends_with("payload 6"), "{line}");
     ensure!(trace.line().await?.contains("->> PUBACK id 1"), "no answer");
     trace.interrupt().await?;
     // The second trace keeps running.
-    ensure!(silent.line().await?.contains("PUBACK"), "no answer");
+    ensure!(without_payload.line().await?.contains("PUBACK"), "no answer");
     drop(client);
-    ensure!(silent.line().await?.contains("closed: "), "it is not said");
+    ensure!(
+        without_payload.line().await?.contains("closed: "),
+        "it is not said"
+    );
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trace_is_not_traced() -> Result<()> {
+async fn trace_events_are_not_traced() -> Result<()> {
     let broker = Broker::start()?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     // `#` also matches the subject of the client's own trace events.
@@ -175,7 +178,7 @@ async fn a_trace_is_not_traced() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_at_another_node_is_seen() -> Result<()> {
+async fn a_client_on_another_node_is_traced() -> Result<()> {
     let cluster = Cluster::start_with(3, "mqtt { listen: \"127.0.0.1:-1\" }").await?;
     let mut trace = Trace::start(cluster.node(0), &["c"]).await?;
     for number in [2, 1] {

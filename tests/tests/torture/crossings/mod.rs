@@ -4,7 +4,7 @@
 //! Each protocol has two durable destinations. One is read throughout, and must make progress after every fault. The other is
 //! read once at the end, over one connection, so that duplicates can be distinguished from redeliveries. Writers never resend.
 
-mod ledger;
+mod history;
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -14,16 +14,16 @@ use anyhow::{Context, Result, anyhow};
 use mainstem_tests::protocols::{Client, Endpoint, Message, Protocol, pause, retry};
 use parking_lot::{Mutex, MutexGuard};
 
-use self::ledger::{Ledger, Received};
+use self::history::{CrossingHistory, Received};
 use crate::nodes::Nodes;
-use crate::timeline::Lane;
-use crate::world::{World, Wrong};
+use crate::timeline::ClientRow;
+use crate::world::{RunState, Violation};
 
 const NAMESPACE: &str = "crossing";
 const FILTER: &str = "crossing.>";
 /// Delay between a writer's messages, and between connection attempts.
 const INTERVAL: Duration = Duration::from_millis(100);
-const POLL: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a reader may wait for its messages in a healthy cluster.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);
@@ -37,12 +37,12 @@ pub struct Crossings {
 
 struct Shared {
     nodes: Vec<Endpoint>,
-    world: Arc<World>,
-    ledger: Mutex<Ledger>,
+    world: Arc<RunState>,
+    history: Mutex<CrossingHistory>,
 }
 
 impl Crossings {
-    pub fn begin(nodes: &Nodes, world: &Arc<World>) -> Result<Self> {
+    pub fn begin(nodes: &Nodes, world: &Arc<RunState>) -> Result<Self> {
         let endpoint = |node: usize| Endpoint {
             addresses: Protocol::ALL.map(|protocol| nodes.addresses(protocol.name())[node]),
             user: "a".to_owned(),
@@ -66,7 +66,7 @@ impl Crossings {
         let shared = Arc::new(Shared {
             nodes: (0..nodes.len()).map(endpoint).collect(),
             world: Arc::clone(world),
-            ledger: Mutex::new(Ledger::new(&protocols)),
+            history: Mutex::new(CrossingHistory::new(&protocols)),
         });
         let mut clients = Vec::new();
         for protocol in protocols {
@@ -85,23 +85,23 @@ impl Crossings {
     /// In a healed cluster, every reader must receive a new message from every writer.
     pub async fn check_progress(&self) {
         let (shared, start) = (&self.shared, Instant::now());
-        let mark = shared.ledger().mark(shared.world.now_ms());
-        while !shared.ledger().without_progress(&mark).is_empty() && start.elapsed() < STALL_TIMEOUT {
+        let mark = shared.history().mark(shared.world.now_ms());
+        while !shared.history().without_progress(&mark).is_empty() && start.elapsed() < STALL_TIMEOUT {
             shared.world.pause().await;
         }
-        for (wrong, what) in shared.ledger().without_progress(&mark) {
-            shared.world.findings.add(wrong, what);
+        for (violation, description) in shared.history().without_progress(&mark) {
+            shared.world.findings.add(violation, description);
         }
     }
 
     /// Waits until all destinations are drained. Returns the number of acknowledged messages, and each client's history.
-    pub fn finish(mut self) -> Result<(u64, Vec<Lane>)> {
+    pub fn finish(mut self) -> Result<(u64, Vec<ClientRow>)> {
         self.clients.drain(..).try_for_each(join)?;
         for error in self.setup_errors.drain(..) {
-            self.shared.world.findings.add(Wrong::Stuck, error);
+            self.shared.world.findings.add(Violation::Stuck, error);
         }
-        let ledger = self.shared.ledger();
-        Ok((ledger.acknowledged(), ledger.lanes()))
+        let history = self.shared.history();
+        Ok((history.acknowledged(), history.timeline_rows()))
     }
 }
 
@@ -125,12 +125,12 @@ fn set_up(node: &Endpoint, protocol: Protocol) -> Result<()> {
 }
 
 impl Shared {
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock()
+    fn history(&self) -> MutexGuard<'_, CrossingHistory> {
+        self.history.lock()
     }
 
     /// Runs `work` until it succeeds, moving to the next node after each error.
-    fn roam(&self, first: usize, mut work: impl FnMut(&Endpoint) -> Result<()>) {
+    fn with_failover(&self, first: usize, mut work: impl FnMut(&Endpoint) -> Result<()>) {
         for node in self.nodes.iter().cycle().skip(first) {
             if work(node).is_ok() {
                 return;
@@ -141,20 +141,20 @@ impl Shared {
 
     fn write(&self, protocol: Protocol) {
         let subject = format!("{NAMESPACE}.{protocol}");
-        self.roam(protocol as usize, |node| {
+        self.with_failover(protocol as usize, |node| {
             if self.world.is_over() {
                 return Ok(());
             }
             let mut client = node.connect(protocol)?;
             while !self.world.is_over() {
-                let body = self.ledger().send(protocol);
+                let body = self.history().send(protocol);
                 client.store(&subject, &Message::new(body))?;
-                self.ledger().acknowledge(protocol, self.world.now_ms());
+                self.history().acknowledge(protocol, self.world.now_ms());
                 pause(INTERVAL);
             }
             Ok(())
         });
-        self.ledger().stop(protocol);
+        self.history().stop(protocol);
     }
 
     /// Reads the online destination. Reconnects only after an error, never because it is idle.
@@ -162,12 +162,12 @@ impl Shared {
         let name = format!("{protocol}-online");
         let mut stopped = None;
         let mut is_done = || {
-            let ledger = self.ledger();
-            ledger.is_stopped()
+            let history = self.history();
+            history.is_stopped()
                 && (stopped.get_or_insert_with(Instant::now).elapsed() > STALL_TIMEOUT
-                    || ledger.is_complete(&ledger.readers[&protocol]))
+                    || history.is_complete(&history.readers[&protocol]))
         };
-        self.roam(protocol as usize + 1, |node| {
+        self.with_failover(protocol as usize + 1, |node| {
             if is_done() {
                 return Ok(());
             }
@@ -176,11 +176,11 @@ impl Shared {
                 .inspect_err(|error| self.failed(protocol, error))?;
             while !is_done() {
                 match client
-                    .poll(POLL)
+                    .poll(POLL_TIMEOUT)
                     .inspect_err(|error| self.failed(protocol, error))
                 {
                     Ok(message) => self
-                        .ledger()
+                        .history()
                         .polled(protocol, message.as_ref(), self.world.now_ms()),
                     // The Kafka client keeps its offset and reconnects by itself.
                     Err(_) if protocol == Protocol::Kafka => pause(INTERVAL),
@@ -189,17 +189,17 @@ impl Shared {
             }
             Ok(())
         });
-        let ledger = self.ledger();
-        ledger.check_delivery(&name, &ledger.readers[&protocol], &self.world.findings);
+        let history = self.history();
+        history.check_delivery(&name, &history.readers[&protocol], &self.world.findings);
     }
 
     fn failed(&self, reader: Protocol, error: &anyhow::Error) {
-        self.ledger().disconnect(reader, format!("{error:#}"));
+        self.history().disconnect(reader, format!("{error:#}"));
     }
 
     fn read_backlog(&self, protocol: Protocol) {
-        while !self.ledger().is_stopped() {
-            pause(POLL);
+        while !self.history().is_stopped() {
+            pause(POLL_TIMEOUT);
         }
         let (name, findings) = (format!("{protocol}-offline"), &self.world.findings);
         let mut received = Received::default();
@@ -209,8 +209,8 @@ impl Shared {
             self.drain(&mut *client, &mut received).context("draining")
         });
         match drained {
-            Ok(()) => self.ledger().check_delivery(&name, &received, findings),
-            Err(error) => findings.add(Wrong::Stuck, format!("{name}: {error:#}")),
+            Ok(()) => self.history().check_delivery(&name, &received, findings),
+            Err(error) => findings.add(Violation::Stuck, format!("{name}: {error:#}")),
         }
         received.check_duplicates(&name, findings);
     }
@@ -218,12 +218,12 @@ impl Shared {
     fn drain(&self, client: &mut dyn Client, received: &mut Received) -> Result<()> {
         let mut last = Instant::now();
         loop {
-            match client.poll(POLL)? {
+            match client.poll(POLL_TIMEOUT)? {
                 Some(message) => {
                     received.add(&message, self.world.now_ms());
                     last = Instant::now();
                 }
-                None if last.elapsed() > STALL_TIMEOUT || self.ledger().is_complete(received) => {
+                None if last.elapsed() > STALL_TIMEOUT || self.history().is_complete(received) => {
                     return Ok(());
                 }
                 None => {}

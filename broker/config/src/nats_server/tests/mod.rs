@@ -13,8 +13,8 @@ use super::{Command, Failure, parse};
 use crate::options::Options;
 
 /// Parses `flags` with a file that holds `config`.
-fn parse_config(folder: &Path, config: &str, flags: &[&str]) -> Result<Command, Failure> {
-    let file = folder.join("c.conf");
+fn parse_config(dir: &Path, config: &str, flags: &[&str]) -> Result<Command, Failure> {
+    let file = dir.join("c.conf");
     std::fs::write(&file, config).unwrap();
     let args = [OsString::from("-c"), file.into_os_string()];
     let args: Vec<OsString> = args.into_iter().chain(flags.iter().map(OsString::from)).collect();
@@ -22,8 +22,8 @@ fn parse_config(folder: &Path, config: &str, flags: &[&str]) -> Result<Command, 
 }
 
 fn run(config: &str, flags: &[&str]) -> Result<Options, Failure> {
-    let folder = tempfile::tempdir().unwrap();
-    match parse_config(folder.path(), config, flags)? {
+    let dir = tempfile::tempdir().unwrap();
+    match parse_config(dir.path(), config, flags)? {
         Command::Run(options) => Ok(*options),
         other => panic!("{other:?}"),
     }
@@ -37,10 +37,8 @@ fn options(config: &str, flags: &[&str]) -> Options {
 /// Returns the error for an invalid file, without the program name and the file's directory.
 #[track_caller]
 fn refusal(config: &str) -> String {
-    let folder = tempfile::tempdir().unwrap();
-    let failure = parse_config(folder.path(), config, &[]).unwrap_err();
-    let message = failure
-        .message
-        .replace(&format!("{}/", folder.path().display()), "");
+    let dir = tempfile::tempdir().unwrap();
+    let failure = parse_config(dir.path(), config, &[]).unwrap_err();
+    let message = failure.message.replace(&format!("{}/", dir.path().display()), "");
     message.trim_start_matches("nats-server: ").trim_end().to_owned()
 }

@@ -58,7 +58,7 @@ fn defaults_are_those_of_nats_server() {
 }
 
 #[test]
-fn flags_of_the_suites_are_understood() {
+fn flags_used_by_client_test_suites_are_accepted() {
     let options = from_flags(&[
         "--store_dir",
         "d",
@@ -111,7 +111,7 @@ fn flags_of_the_suites_are_understood() {
 }
 
 #[test]
-fn jetstream_and_what_accounts_may_use_of_it() {
+fn jetstream_block_and_account_limits() {
     let options = options(
         "jetstream { store_dir: /s, max_mem: 1G, max_file: 64MB, domain: hub, strict: false, sync_interval: always }\n\
          accounts { A { jetstream: enabled }, Z { jetstream { max_streams: 0 } }, B { jetstream { max_mem: 1K, max_store: -1, max_streams: 3, \
@@ -162,7 +162,7 @@ fn flags_override_the_file() {
 }
 
 #[test]
-fn limits_and_times_have_their_units() {
+fn limits_and_durations_parse_their_units() {
     let options = options(
         "max_payload = 128KB\nmax_control_line: 2k\nmax_connections: -1\nmax_subs: 10\nmax_sub_tokens: 8\nping_interval: \
          \"100ms\"\nping_max: 3\nwrite_deadline: \"1.5s\"\nlame_duck_duration: \"1m\"\nlame_duck_grace_period: \"2s\"\n\
@@ -178,7 +178,7 @@ fn limits_and_times_have_their_units() {
         ),
         (131_072, 2_000, 0)
     );
-    assert!(!nats.admits_nobody);
+    assert!(!nats.rejects_all_connections);
     assert_eq!((nats.max_subscriptions, nats.max_subject_tokens), (10, 8));
     assert_eq!(
         (nats.ping_interval_ms, nats.max_pings_out, nats.write_deadline_ms),
@@ -197,7 +197,7 @@ fn limits_and_times_have_their_units() {
 }
 
 #[test]
-fn monitoring_has_the_listeners_host_unless_it_has_its_own() {
+fn monitoring_host_defaults_to_the_client_host() {
     let own = options("http: 127.0.0.1:-1\nhttp_base_path: nats//x/", &[]);
     assert_eq!(
         (
@@ -306,7 +306,7 @@ fn accounts_have_users_and_limits() {
 }
 
 #[test]
-fn users_of_the_system_account_alone_do_not_lock_out_the_others() {
+fn system_account_users_alone_do_not_require_authentication() {
     let open = options("accounts { $SYS { users: [ {user: s, pass: t} ] } }", &[]).auth;
     let anonymous = open.no_auth_user.as_deref().unwrap();
     assert_eq!(user(&open, anonymous).account, "$G");
@@ -325,15 +325,15 @@ fn users_of_the_system_account_alone_do_not_lock_out_the_others() {
 }
 
 /// Writes a certificate and its key, and returns their paths.
-fn certificate(folder: &std::path::Path) -> (String, String) {
-    let [cert, key, _] = samples::write(folder).map(|path| path.display().to_string());
+fn certificate(dir: &std::path::Path) -> (String, String) {
+    let [cert, key, _] = samples::write(dir).map(|path| path.display().to_string());
     (cert, key)
 }
 
 #[test]
-fn tls_has_certificates_and_manners() {
-    let folder = tempfile::tempdir().unwrap();
-    let (cert, key) = certificate(folder.path());
+fn tls_block_sets_timeouts_handshake_and_verification() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cert, key) = certificate(dir.path());
     let block = |more: &str| format!("tls {{ cert_file: \"{cert}\", key_file: \"{key}\", {more} }}\n");
     let tls = |more: &str| options(&block(more), &[]).nats.tls.unwrap();
     assert_eq!(tls("").timeout_ms, 2_000);
@@ -363,8 +363,8 @@ fn tls_has_certificates_and_manners() {
 
 #[test]
 fn tls_flags_replace_the_files_certificate_and_keep_the_rest() {
-    let folder = tempfile::tempdir().unwrap();
-    let (cert, key) = certificate(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let (cert, key) = certificate(dir.path());
     let flags = [
         "--tls",
         "--tlscert",
@@ -380,8 +380,8 @@ fn tls_flags_replace_the_files_certificate_and_keep_the_rest() {
         (alone.verify, alone.ca_file.as_deref()),
         (true, Some(std::path::Path::new(&cert)))
     );
-    let of_file = tempfile::tempdir().unwrap();
-    let (file_cert, file_key) = certificate(of_file.path());
+    let file_dir = tempfile::tempdir().unwrap();
+    let (file_cert, file_key) = certificate(file_dir.path());
     let file = format!(
         "tls {{ cert_file: \"{file_cert}\", key_file: \"{file_key}\", handshake_first: true, timeout: 5 }}"
     );
@@ -413,8 +413,8 @@ fn websocket_listens_with_or_without_tls() {
     );
     // The warning about missing TLS is logged later, when the listener starts.
     assert!(plain.warnings.is_empty());
-    let folder = tempfile::tempdir().unwrap();
-    let (cert, key) = certificate(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let (cert, key) = certificate(dir.path());
     let secure = format!(
         "websocket {{ listen: \"localhost:8444\", tls {{ cert_file: \"{cert}\", key_file: \"{key}\" }} }}"
     );

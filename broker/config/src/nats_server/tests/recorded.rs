@@ -18,26 +18,22 @@ struct Case {
     config: Option<String>,
     args: Vec<String>,
     #[serde(flatten)]
-    end: End,
+    end: ExitOutcome,
 }
 
 #[derive(Debug, Deserialize, PartialEq)]
-struct End {
+struct ExitOutcome {
     exit_code: u8,
     stdout: String,
     stderr: String,
 }
 
-fn end_of(case: &Case, folder: &Path) -> End {
-    let prefix = format!("{}/", folder.display());
+fn outcome_of(case: &Case, dir: &Path) -> ExitOutcome {
+    let prefix = format!("{}/", dir.display());
     let args: Vec<&str> = case.args.iter().map(String::as_str).collect();
     let command = match &case.config {
         // The recordings use the bare file name, even where the file refers to itself.
-        Some(config) => parse_config(
-            folder,
-            &config.replace("c.conf", &format!("{prefix}c.conf")),
-            &args,
-        ),
+        Some(config) => parse_config(dir, &config.replace("c.conf", &format!("{prefix}c.conf")), &args),
         None => parse(&args.iter().map(OsString::from).collect::<Vec<_>>()),
     };
     let (exit_code, stdout, stderr) = match command {
@@ -50,7 +46,7 @@ fn end_of(case: &Case, folder: &Path) -> End {
         Ok(Command::Run(_)) => panic!("{}: would run", case.name),
         Err(failure) => (failure.exit_code, failure.output, failure.message + "\n"),
     };
-    End {
+    ExitOutcome {
         exit_code,
         stdout,
         stderr: stderr.replace(&prefix, ""),
@@ -58,15 +54,15 @@ fn end_of(case: &Case, folder: &Path) -> End {
 }
 
 #[test]
-fn ends_are_those_of_nats_server() {
+fn exit_codes_and_output_match_nats_server() {
     let cases: Vec<Case> = serde_json::from_str(RECORDED).unwrap();
     assert!(cases.len() >= 140);
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let different: Vec<String> = cases
         .iter()
         .filter_map(|case| {
-            let end = end_of(case, folder.path());
-            (end != case.end).then(|| format!("{}: {end:?} instead of {:?}", case.name, case.end))
+            let outcome = outcome_of(case, dir.path());
+            (outcome != case.end).then(|| format!("{}: {outcome:?} instead of {:?}", case.name, case.end))
         })
         .collect();
     assert!(different.is_empty(), "{}", different.join("\n"));

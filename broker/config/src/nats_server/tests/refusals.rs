@@ -5,8 +5,8 @@ use super::{options, parse_config, refusal, run};
 use crate::samples;
 
 #[test]
-fn directives_that_guard_something_are_refused_at_their_place() {
-    for (config, place, what) in [
+fn unsupported_security_directives_are_refused_with_their_location() {
+    for (config, location, what) in [
         ("operator: eyJ0", "1:0", "JWT authentication"),
         ("port: 1\nresolver: MEMORY", "2:1", "JWT authentication"),
         ("resolver_preload { A: b }", "1:0", "JWT authentication"),
@@ -68,7 +68,7 @@ fn directives_that_guard_something_are_refused_at_their_place() {
         ),
     ] {
         let expected =
-            format!("c.conf:{place}: {what} is not supported, and running without it would be unsafe");
+            format!("c.conf:{location}: {what} is not supported, and running without it would be unsafe");
         let refusal = refusal(config);
         assert!(
             refusal.lines().any(|line| line == expected),
@@ -78,14 +78,14 @@ fn directives_that_guard_something_are_refused_at_their_place() {
 }
 
 #[test]
-fn what_asks_for_nothing_is_not_refused() {
+fn disabled_or_empty_unsupported_directives_are_accepted() {
     let config =
         "ocsp: false\nproxy_protocol: false\nmappings {}\naccounts { A { exports: [], imports: [] } }";
     assert_eq!(options(config, &[]).warnings, Vec::<String>::new());
 }
 
 #[test]
-fn parts_that_are_not_built_are_warned_about() {
+fn unsupported_features_produce_warnings() {
     for (config, warning) in [
         (
             "cluster { port: -1, accounts: [A] }",
@@ -121,7 +121,7 @@ fn parts_that_are_not_built_are_warned_about() {
 }
 
 #[test]
-fn jetstream_is_not_left_open_or_given_to_the_system_account() {
+fn jetstream_encryption_and_system_account_are_refused() {
     for (config, reason) in [
         (
             "jetstream { key: secret }",
@@ -141,8 +141,8 @@ fn jetstream_is_not_left_open_or_given_to_the_system_account() {
 }
 
 #[test]
-fn an_empty_secret_ends_the_start() {
-    for (config, place, what) in [
+fn an_empty_secret_fails_startup() {
+    for (config, location, what) in [
         ("authorization { token: '' }", "1:16", "token"),
         ("UNSET: ''\nauthorization { token: $UNSET }", "2:17", "token"),
         ("authorization { user: a, pass: '' }", "1:25", "password"),
@@ -164,7 +164,7 @@ fn an_empty_secret_ends_the_start() {
     ] {
         assert_eq!(
             refusal(config),
-            format!("c.conf:{place}: the {what} is empty: set a value or omit the key"),
+            format!("c.conf:{location}: the {what} is empty: set a value or omit the key"),
             "{config}"
         );
     }
@@ -173,7 +173,7 @@ fn an_empty_secret_ends_the_start() {
 }
 
 #[test]
-fn an_empty_secret_is_taken_beside_another_and_for_a_guest() {
+fn an_empty_secret_is_accepted_with_other_credentials_or_for_a_guest_user() {
     let both = options("authorization { token: '', user: a, pass: b }", &[]);
     assert_eq!(both.auth.users.len(), 1);
     // The nats.go tests use such a configuration.
@@ -188,7 +188,7 @@ fn an_empty_secret_is_taken_beside_another_and_for_a_guest() {
 }
 
 #[test]
-fn no_setting_lets_everyone_in_by_mistake() {
+fn authentication_is_never_disabled_silently() {
     let password_only = run("authorization { password: x }", &[]).unwrap_err();
     assert_eq!(
         password_only.message,
@@ -210,10 +210,10 @@ fn no_setting_lets_everyone_in_by_mistake() {
         padded.warnings[0].starts_with("the token begins or ends with"),
         "{padded:?}"
     );
-    let nobody = options("authorization { users: [] }", &[]);
+    let no_users = options("authorization { users: [] }", &[]);
     assert!(
-        nobody.warnings[0].contains("authorization defines no users: authentication is disabled"),
-        "{nobody:?}"
+        no_users.warnings[0].contains("authorization defines no users: authentication is disabled"),
+        "{no_users:?}"
     );
     // A variable whose name is also a key.
     let users = "authorization { PASS: x, users: [ {user: a, pass: $PASS} ] }";
@@ -221,7 +221,7 @@ fn no_setting_lets_everyone_in_by_mistake() {
 }
 
 #[test]
-fn permissions_without_a_list_still_say_where_they_stand() {
+fn invalid_single_subject_permission_reports_its_location() {
     let config = "authorization { users: [\n {user: a, pass: b, permissions: {publish: \"a..b\"}} ] }";
     assert_eq!(
         refusal(config),
@@ -230,7 +230,7 @@ fn permissions_without_a_list_still_say_where_they_stand() {
 }
 
 #[test]
-fn ports_that_do_not_exist_are_found_before_the_start() {
+fn invalid_ports_are_refused_before_startup() {
     for (config, reason) in [
         ("port: 99999", "listen tcp: address 99999: invalid port"),
         ("port: -2", "listen tcp: address -2: invalid port"),
@@ -249,32 +249,32 @@ fn ports_that_do_not_exist_are_found_before_the_start() {
 }
 
 #[test]
-fn files_of_tls_are_loaded_before_the_start_and_by_a_test_of_the_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let [cert, key, other] = samples::write(folder.path()).map(|path| path.display().to_string());
+fn tls_files_are_validated_by_startup_and_config_test() {
+    let dir = tempfile::tempdir().unwrap();
+    let [cert, key, other] = samples::write(dir.path()).map(|path| path.display().to_string());
     let block = |key: &str| format!("cert_file: \"{cert}\", key_file: \"{key}\", ca_file: \"{cert}\"");
-    for place in ["", "websocket { port: -1, ", "cluster { port: -1, "] {
-        let close = if place.is_empty() { "" } else { "}" };
-        let config = |key: &str| format!("{place}tls {{ {} }} {close}", block(key));
+    for prefix in ["", "websocket { port: -1, ", "cluster { port: -1, "] {
+        let close = if prefix.is_empty() { "" } else { "}" };
+        let config = |key: &str| format!("{prefix}tls {{ {} }} {close}", block(key));
         for flags in [&["-t"][..], &[]] {
-            let good = parse_config(folder.path(), &config(&key), flags);
-            assert!(good.is_ok(), "{place}: {good:?}");
-            let bad = parse_config(folder.path(), &config(&other), flags).unwrap_err();
+            let good = parse_config(dir.path(), &config(&key), flags);
+            assert!(good.is_ok(), "{prefix}: {good:?}");
+            let bad = parse_config(dir.path(), &config(&other), flags).unwrap_err();
             assert!(
                 bad.message.contains("does not match the private key"),
-                "{place}: {bad:?}"
+                "{prefix}: {bad:?}"
             );
         }
     }
 }
 
 #[test]
-fn what_a_start_would_refuse_is_refused_by_a_test_of_the_file() {
-    let folder = tempfile::tempdir().unwrap();
+fn config_test_refuses_the_same_files_as_startup() {
+    let dir = tempfile::tempdir().unwrap();
     for config in ["port: 99999", "websocket { port: -1 }", "https_port: 2"] {
         for flags in [&["-t"][..], &[]] {
             assert!(
-                parse_config(folder.path(), config, flags).is_err(),
+                parse_config(dir.path(), config, flags).is_err(),
                 "{config} {flags:?}"
             );
         }
@@ -282,7 +282,7 @@ fn what_a_start_would_refuse_is_refused_by_a_test_of_the_file() {
 }
 
 #[test]
-fn a_store_that_is_a_file_ends_the_start() {
+fn a_store_dir_that_is_a_file_fails_startup() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let failure = run("port: -1", &["-js", "--store_dir", file.path().to_str().unwrap()]).unwrap_err();
     assert!(failure.message.contains("storage directory is not a directory"));
@@ -290,7 +290,7 @@ fn a_store_that_is_a_file_ends_the_start() {
 }
 
 #[test]
-fn a_wrong_flag_prints_the_usage_and_ends_as_go_does() {
+fn an_unknown_flag_prints_usage_and_exits_with_0() {
     let failure = parse(&["-foo".into()]).unwrap_err();
     assert_eq!(failure.message, "flag provided but not defined: -foo");
     assert!(failure.output.contains("Usage: nats-server [options]"));

@@ -3,16 +3,16 @@ use super::{parse_config, run};
 
 #[test]
 fn a_reload_reads_the_file_again_and_keeps_the_flags() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let command = parse_config(
-        folder.path(),
+        dir.path(),
         "port: 4333\nmax_payload: 1024\ndebug: false",
         &["-p", "-1", "-D"],
     );
     let Ok(Command::Run(before)) = command else {
         panic!("{command:?}")
     };
-    std::fs::write(folder.path().join("c.conf"), "port: 4444\nmax_payload: 2048").unwrap();
+    std::fs::write(dir.path().join("c.conf"), "port: 4444\nmax_payload: 2048").unwrap();
     let after = reload(&before).unwrap();
     assert_eq!(
         (
@@ -24,7 +24,7 @@ fn a_reload_reads_the_file_again_and_keeps_the_flags() {
     );
     assert_ne!(after.config_digest, before.config_digest);
     assert_eq!(after.command_line, before.command_line);
-    std::fs::write(folder.path().join("c.conf"), "port: x").unwrap();
+    std::fs::write(dir.path().join("c.conf"), "port: x").unwrap();
     let error = reload(&before).unwrap_err();
     assert!(
         error.ends_with("c.conf:1:0: interface conversion: interface {} is string, not int64"),

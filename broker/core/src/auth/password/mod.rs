@@ -9,7 +9,7 @@ use sha2::Sha256;
 use subtle::ConstantTimeEq as _;
 
 use self::imported::ImportedHash;
-use super::scram::{MAX_ITERATIONS, NoVerifier, Verifier, keyed_hash};
+use super::scram::{InvalidVerifier, MAX_ITERATIONS, Verifier, keyed_hash};
 
 /// bcrypt ignores input beyond this length.
 const BCRYPT_BYTES: usize = 72;
@@ -34,7 +34,7 @@ pub enum BadHash {
     #[error("malformed bcrypt hash")]
     Bcrypt,
     #[error("malformed SCRAM credential: {0}")]
-    Scram(#[from] NoVerifier),
+    Scram(#[from] InvalidVerifier),
     #[error(
         "malformed mosquitto hash; allowed: $6$ or $7$ as mosquitto_passwd writes them, with at most {max} iterations \
          (crypt(3) hashes are not supported)",
@@ -76,28 +76,28 @@ fn is_bcrypt(stored: &str) -> bool {
 }
 
 /// Constant-time comparison. It may reveal the length, but not which bytes match.
-pub(super) fn is_equal(stored: &str, shown: &str) -> bool {
-    stored.as_bytes().ct_eq(shown.as_bytes()).into()
+pub(super) fn is_equal(stored: &str, presented: &str) -> bool {
+    stored.as_bytes().ct_eq(presented.as_bytes()).into()
 }
 
 /// Caches a keyed hash of the password that matched a stored hash, so that later logins skip the slow check. It is held only in
 /// memory, and is valid as long as the stored hash is unchanged.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known(Arc<OnceLock<Tag>>);
+pub(super) struct VerifiedPassword(Arc<OnceLock<Tag>>);
 
 type Tag = [u8; 32];
 
-fn tag(shown: &str) -> Tag {
+fn tag(presented: &str) -> Tag {
     static KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
-    keyed_hash::<Hmac<Sha256>>(&*KEY, shown.as_bytes())
+    keyed_hash::<Hmac<Sha256>>(&*KEY, presented.as_bytes())
         .try_into()
         .unwrap_or_else(|_| rand::random())
 }
 
-impl Known {
-    pub(super) fn is(&self, shown: &str) -> bool {
-        let known = self.0.get();
-        known.is_some_and(|known| known.ct_eq(&tag(shown)).into())
+impl VerifiedPassword {
+    pub(super) fn matches(&self, presented: &str) -> bool {
+        let verified = self.0.get();
+        verified.is_some_and(|verified| verified.ct_eq(&tag(presented)).into())
     }
 }
 
@@ -106,41 +106,45 @@ impl Known {
 #[derive(Debug)]
 pub struct HashCheck {
     stored: String,
-    shown: String,
-    known: Known,
+    presented: String,
+    verified: VerifiedPassword,
 }
 
 impl HashCheck {
     /// Returns `None` if the password is too long.
-    pub(super) fn new(stored: &str, shown: &str, known: &Known) -> Option<Self> {
-        let mut ends = shown.char_indices().map(|(at, _)| at);
+    pub(super) fn new(stored: &str, presented: &str, verified: &VerifiedPassword) -> Option<Self> {
+        let mut ends = presented.char_indices().map(|(at, _)| at);
         let end = match is_bcrypt(stored) {
             true => ends.find(|at| *at >= BCRYPT_BYTES),
             false => None,
         };
-        let shown = &shown[..end.unwrap_or(shown.len())];
-        (shown.len() <= MAX_PASSWORD_BYTES).then(|| Self {
+        let presented = &presented[..end.unwrap_or(presented.len())];
+        (presented.len() <= MAX_PASSWORD_BYTES).then(|| Self {
             stored: stored.to_owned(),
-            shown: shown.to_owned(),
-            known: known.clone(),
+            presented: presented.to_owned(),
+            verified: verified.clone(),
         })
     }
 
-    pub fn is_right(&self) -> bool {
+    pub fn is_correct(&self) -> bool {
         // An earlier check may have verified the same password while this one was queued.
-        if self.known.is(&self.shown) {
+        if self.verified.matches(&self.presented) {
             return true;
         }
-        let is_right = match self.stored.parse::<Verifier>() {
-            Ok(verifier) => verifier.is_of(&self.shown),
-            Err(_) if is_bcrypt(&self.stored) => bcrypt::verify(&self.shown, &self.stored).unwrap_or(false),
-            Err(_) => matches!(ImportedHash::parse(&self.stored), Ok(Some(hash)) if hash.verify(&self.shown)),
+        let is_correct = match self.stored.parse::<Verifier>() {
+            Ok(verifier) => verifier.matches_password(&self.presented),
+            Err(_) if is_bcrypt(&self.stored) => {
+                bcrypt::verify(&self.presented, &self.stored).unwrap_or(false)
+            }
+            Err(_) => {
+                matches!(ImportedHash::parse(&self.stored), Ok(Some(hash)) if hash.verify(&self.presented))
+            }
         };
-        if is_right {
+        if is_correct {
             // The cache may already hold an equivalent form of the password, which is fine.
-            let _ = self.known.0.set(tag(&self.shown));
+            let _ = self.verified.0.set(tag(&self.presented));
         }
-        is_right
+        is_correct
     }
 }
 
@@ -151,14 +155,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_right_password_is_known_again() {
+    fn correct_password_is_cached() {
         let scram = Verifier::derive(Mechanism::Sha256, "secret", b"salt".to_vec(), 1).to_string();
         for stored in [bcrypt::hash("secret", 4).unwrap(), scram] {
             assert!(is_hashed(&stored));
-            let known = Known::default();
-            let check = |shown| HashCheck::new(&stored, shown, &known).unwrap().is_right();
-            assert!(!check("wrong") && !known.is("wrong") && !known.is("secret"));
-            assert!(check("secret") && known.is("secret") && !known.is("wrong"));
+            let verified = VerifiedPassword::default();
+            let check = |presented| {
+                HashCheck::new(&stored, presented, &verified)
+                    .unwrap()
+                    .is_correct()
+            };
+            assert!(!check("wrong") && !verified.matches("wrong") && !verified.matches("secret"));
+            assert!(check("secret") && verified.matches("secret") && !verified.matches("wrong"));
             assert!(check("secret") && !check("wrong"));
         }
         assert!(!is_hashed("secret") && !is_hashed(""));
@@ -168,10 +176,10 @@ mod tests {
     const MOSQUITTO_6: &str = "$6$bAuZOx1Gs1rQZh5L$qaMCiAkK/oHIDb20/LIbbkwGvbVrr+6fCKIIdiKgQ4/fdh8RFz1enjDckeM4F/Jgn9y6xrAxVo+NI74LS32z+A==";
     const MOSQUITTO_7: &str = "$7$101$kBS4g031meKYpScD$zI4Omx2C88Y8lJmwgSwXx6+N5tEHVWxLUBoWKf6fmTjkSZ8GNWgsGp1aLTd31Vb+WfZqtbViAKd4ybbQWTkGvg==";
 
-    fn accepts(stored: &str, shown: &str) -> bool {
-        HashCheck::new(stored, shown, &Known::default())
+    fn accepts(stored: &str, presented: &str) -> bool {
+        HashCheck::new(stored, presented, &VerifiedPassword::default())
             .unwrap()
-            .is_right()
+            .is_correct()
     }
 
     #[test]
@@ -235,25 +243,25 @@ mod tests {
     }
 
     #[test]
-    fn a_mangled_hash_is_seen() {
+    fn truncated_hashes_are_detected() {
         let hash = bcrypt::hash("secret", 4).unwrap();
         assert_eq!(check_stored(&hash), Ok(()));
         assert_eq!(check_stored("secret"), Ok(()));
         assert_eq!(check_stored(&hash[..hash.len() - 1]), Err(BadHash::Bcrypt));
         assert_eq!(
             check_stored("SCRAM-SHA-256$4096:"),
-            Err(BadHash::Scram(NoVerifier))
+            Err(BadHash::Scram(InvalidVerifier))
         );
     }
 
     #[test]
-    fn long_passwords_are_cut_or_refused() {
+    fn long_passwords_are_truncated_or_refused() {
         let long = "ü".repeat(1_000);
         let stored = bcrypt::hash(&long, 4).unwrap();
-        let known = Known::default();
-        let check = HashCheck::new(&stored, &long, &known).unwrap();
-        assert!(check.shown.len() < 80 && check.is_right());
+        let verified = VerifiedPassword::default();
+        let check = HashCheck::new(&stored, &long, &verified).unwrap();
+        assert!(check.presented.len() < 80 && check.is_correct());
         let scram = Verifier::derive(Mechanism::Sha256, &long, b"salt".to_vec(), 1).to_string();
-        assert!(HashCheck::new(&scram, &long, &known).is_none());
+        assert!(HashCheck::new(&scram, &long, &verified).is_none());
     }
 }

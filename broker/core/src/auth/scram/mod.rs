@@ -14,7 +14,7 @@ use pbkdf2::pbkdf2_hmac;
 use sha2::{Sha256, Sha512};
 use subtle::ConstantTimeEq as _;
 
-pub use exchange::{Exchange, Opening, ScramError};
+pub use exchange::{ClientFirst, Exchange, ScramError};
 
 /// Iterations for plaintext passwords and new verifiers: the minimum that RFC 7677 allows.
 pub const MIN_ITERATIONS: u32 = 4_096;
@@ -45,7 +45,7 @@ pub struct Verifier {
 /// The text is not a valid [`Verifier`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not of the form SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey")]
-pub struct NoVerifier;
+pub struct InvalidVerifier;
 
 impl Mechanism {
     pub const ALL: [Self; 2] = [Self::Sha256, Self::Sha512];
@@ -58,7 +58,7 @@ impl Mechanism {
         }
     }
 
-    pub fn of(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mechanism| mechanism.name() == name)
     }
 
@@ -113,9 +113,9 @@ impl Verifier {
     }
 
     /// Whether this verifier was derived from `password`. As slow as [`Verifier::derive`].
-    pub fn is_of(&self, password: &str) -> bool {
-        let shown = Self::derive(self.mechanism, password, self.salt.clone(), self.iterations);
-        shown.stored_key.ct_eq(&self.stored_key).into()
+    pub fn matches_password(&self, password: &str) -> bool {
+        let derived = Self::derive(self.mechanism, password, self.salt.clone(), self.iterations);
+        derived.stored_key.ct_eq(&self.stored_key).into()
     }
 }
 
@@ -134,9 +134,9 @@ impl fmt::Display for Verifier {
 }
 
 impl FromStr for Verifier {
-    type Err = NoVerifier;
+    type Err = InvalidVerifier;
 
-    fn from_str(text: &str) -> Result<Self, NoVerifier> {
+    fn from_str(text: &str) -> Result<Self, InvalidVerifier> {
         let read = || {
             let (mechanism, rest) = text.split_once('$')?;
             let (cost, keys) = rest.split_once('$')?;
@@ -144,21 +144,21 @@ impl FromStr for Verifier {
             let (stored_key, server_key) = keys.split_once(':')?;
             let bytes = |text: &str| STANDARD.decode(text).ok();
             Some(Self {
-                mechanism: Mechanism::of(mechanism)?,
+                mechanism: Mechanism::from_name(mechanism)?,
                 iterations: iterations.parse().ok()?,
                 salt: bytes(salt)?,
                 stored_key: bytes(stored_key)?,
                 server_key: bytes(server_key)?,
             })
         };
-        let is_whole = |verifier: &Self| {
+        let is_valid = |verifier: &Self| {
             let key_len = verifier.mechanism.hash(b"").len();
             (1..=MAX_ITERATIONS).contains(&verifier.iterations)
                 && (1..=MAX_SALT_BYTES).contains(&verifier.salt.len())
                 && verifier.stored_key.len() == key_len
                 && verifier.server_key.len() == key_len
         };
-        read().filter(is_whole).ok_or(NoVerifier)
+        read().filter(is_valid).ok_or(InvalidVerifier)
     }
 }
 
@@ -172,10 +172,10 @@ mod tests {
                           WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU=";
 
     #[test]
-    fn a_verifier_is_of_one_password() {
+    fn verifier_matches_only_its_password() {
         let verifier: Verifier = PENCIL.parse().unwrap();
-        assert!(verifier.is_of("pencil"));
-        assert!(!verifier.is_of("Pencil") && !verifier.is_of(""));
+        assert!(verifier.matches_password("pencil"));
+        assert!(!verifier.matches_password("Pencil") && !verifier.matches_password(""));
         assert_eq!(verifier.to_string(), PENCIL);
         let salt = verifier.salt.clone();
         assert_eq!(
@@ -185,17 +185,17 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_prepared() {
+    fn passwords_are_normalized_with_saslprep() {
         // RFC 4013: a soft hyphen maps to nothing, and the Roman numeral nine to the letters I and X.
         let verifier = Verifier::derive(Mechanism::Sha512, "I\u{ad}X", b"salt".to_vec(), 1);
-        assert!(verifier.is_of("IX") && verifier.is_of("\u{2168}"));
+        assert!(verifier.matches_password("IX") && verifier.matches_password("\u{2168}"));
         // SASLprep prohibits the bell character, so this password is used unchanged.
         let verifier = Verifier::derive(Mechanism::Sha512, "\u{7}", b"salt".to_vec(), 1);
-        assert!(verifier.is_of("\u{7}") && !verifier.is_of(""));
+        assert!(verifier.matches_password("\u{7}") && !verifier.matches_password(""));
     }
 
     #[test]
-    fn other_texts_are_no_verifiers() {
+    fn malformed_verifiers_are_rejected() {
         let huge = PENCIL.replace("4096", "10000001");
         let other_hash = PENCIL.replace("256", "512");
         let no_salt = PENCIL.replace("W22ZaJ0SNY7soEsUEjb6gQ==", "");
@@ -210,7 +210,7 @@ mod tests {
             &other_hash,
             &no_salt,
         ] {
-            assert_eq!(text.parse::<Verifier>(), Err(NoVerifier), "{text}");
+            assert_eq!(text.parse::<Verifier>(), Err(InvalidVerifier), "{text}");
         }
     }
 }

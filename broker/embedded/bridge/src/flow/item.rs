@@ -48,20 +48,24 @@ impl Item {
     /// The packet to send now; `None` if the message has expired while it waited.
     pub(super) fn packet(&self) -> Option<Publish> {
         let mut message = self.message.clone();
-        if let Some(left) = message
+        if let Some(remaining) = message
             .properties
             .as_mut()
             .and_then(|all| all.message_expiry_interval.as_mut())
             && let waited @ 1.. = self.received.elapsed().as_secs()
         {
-            *left = left
+            *remaining = remaining
                 .checked_sub(waited.try_into().ok()?)
-                .filter(|left| *left > 0)?;
+                .filter(|remaining| *remaining > 0)?;
         }
         Some(message)
     }
 
-    pub(crate) async fn set_aside(&self, store: &BridgeStore, reason: &str) -> Result<(), StoreError> {
+    pub(crate) async fn store_undeliverable(
+        &self,
+        store: &BridgeStore,
+        reason: &str,
+    ) -> Result<(), StoreError> {
         let mut properties = Vec::new();
         if let Some(all) = &self.message.properties {
             properties.extend(all.content_type.as_deref().map(Property::ContentType));
@@ -75,7 +79,7 @@ impl Item {
         }
         let topic = String::from_utf8_lossy(&self.source_topic);
         store
-            .set_aside(reason, &topic, properties, &self.message.payload)
+            .quarantine(reason, &topic, properties, &self.message.payload)
             .await
     }
 }

@@ -16,9 +16,9 @@ use rumqttc::v5::mqttbytes::QoS;
 pub(crate) use self::item::Item;
 use self::suspects::{Suspects, Verdict};
 use crate::connect::PEER;
-use crate::pen::Pen;
 use crate::status::Counts;
 use crate::wire::{Ack, Limits, Step, code_name};
+use crate::writer::PacketWriter;
 
 /// Limits of the queue, which is needed because MQTT 3.1.1 has no flow control.
 const MAX_WAITING: usize = 1_000;
@@ -35,9 +35,9 @@ pub(crate) struct Flow {
     pub(crate) limits: Limits,
     waiting: VecDeque<Item>,
     waiting_bytes: usize,
-    unanswered: VecDeque<Item>,
+    in_flight: VecDeque<Item>,
     /// QoS 2 messages between PUBREC and PUBCOMP, with the topics of retained ones.
-    open: HashMap<u16, Option<Bytes>>,
+    unreleased: HashMap<u16, Option<Bytes>>,
     /// Undeliverable messages with their reasons, to be stored as such and then [acknowledged](Self::acknowledge).
     pub(crate) rejected: Vec<(Item, String)>,
     /// Set if only the receiver kept its session: the QoS 2 packet IDs used since then. The receiver may still associate any
@@ -64,7 +64,7 @@ impl Flow {
     pub(crate) fn new(
         receiver: &'static str,
         mut limits: Limits,
-        begins_anew: bool,
+        sender_lost_session: bool,
         counts: Arc<Counts>,
         suspects: Suspects,
     ) -> Self {
@@ -74,10 +74,10 @@ impl Flow {
             limits,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
-            unanswered: VecDeque::new(),
-            open: HashMap::new(),
+            in_flight: VecDeque::new(),
+            unreleased: HashMap::new(),
             rejected: Vec::new(),
-            reused: begins_anew.then(HashSet::new),
+            reused: sender_lost_session.then(HashSet::new),
             leftover_ids: HashSet::new(),
             cleared: HashSet::new(),
             is_paused: false,
@@ -97,7 +97,7 @@ impl Flow {
 
     /// The messages that the receiver has not accepted yet.
     pub(crate) fn unfinished(&self) -> impl Iterator<Item = &Item> {
-        self.unanswered.iter().chain(&self.waiting)
+        self.in_flight.iter().chain(&self.waiting)
     }
 
     pub(crate) fn has_finished(&self, number: u64) -> bool {
@@ -106,7 +106,7 @@ impl Flow {
 
     /// Returns the number of messages that occupy the sender's window.
     pub(crate) fn outstanding(&self) -> usize {
-        self.open.len()
+        self.unreleased.len()
             + self
                 .unfinished()
                 .filter(|item| item.source_qos != QoS::AtMostOnce)
@@ -114,7 +114,7 @@ impl Flow {
     }
 
     /// Accepts a message from the sender. Returns false if it has QoS 0 and was dropped.
-    pub(crate) fn publish(&mut self, mut item: Item, from: &mut Pen, to: &mut Pen) -> bool {
+    pub(crate) fn publish(&mut self, mut item: Item, from: &mut PacketWriter, to: &mut PacketWriter) -> bool {
         let message = &mut item.message;
         // Some MQTT 3.1.1 brokers retransmit on a live connection.
         if message.dup
@@ -164,15 +164,15 @@ impl Flow {
 
     /// Acknowledges a message to its sender. The sender's PUBREL is forwarded in any case, since the receiver may know the ID
     /// from an earlier connection.
-    pub(crate) fn acknowledge(&mut self, item: &Item, from: &mut Pen) {
+    pub(crate) fn acknowledge(&mut self, item: &Item, from: &mut PacketWriter) {
         let message = &item.message;
         match item.source_qos {
             QoS::AtMostOnce => {}
-            QoS::AtLeastOnce => from.ack(Step::Ack.of(message.pkid)),
+            QoS::AtLeastOnce => from.ack(Step::Ack.with_id(message.pkid)),
             QoS::ExactlyOnce => {
-                self.open
+                self.unreleased
                     .insert(message.pkid, message.retain.then(|| message.topic.clone()));
-                from.ack(Step::Rec.of(message.pkid));
+                from.ack(Step::Rec.with_id(message.pkid));
             }
         }
     }
@@ -181,7 +181,7 @@ impl Flow {
     /// does not need this, and waiting for the peer's PUBRELs would deadlock: after a reconnect, Mosquitto sends its whole
     /// backlog ahead of them, which is more than the bridge reads.
     fn blocking(&self) -> Option<&HashMap<u16, Option<Bytes>>> {
-        (self.receiver == PEER).then_some(&self.open)
+        (self.receiver == PEER).then_some(&self.unreleased)
     }
 
     /// Whether a retained QoS 2 message on `topic` awaits its release. Many brokers apply it only then, so a message with a
@@ -191,28 +191,28 @@ impl Flow {
             .into_iter()
             .flat_map(HashMap::values)
             .flatten()
-            .any(|open| open == topic)
+            .any(|pending| pending == topic)
             || self
-                .unanswered
+                .in_flight
                 .iter()
                 .any(|item| item.message.qos == QoS::ExactlyOnce && item.retains(topic))
     }
 
     fn is_in_use(&self, id: u16) -> bool {
-        self.unanswered.iter().any(|item| item.message.pkid == id)
+        self.in_flight.iter().any(|item| item.message.pkid == id)
     }
 
     /// Sends queued messages while the receiver's window and write buffer allow.
-    pub(crate) fn pump(&mut self, from: &mut Pen, to: &mut Pen) {
+    pub(crate) fn pump(&mut self, from: &mut PacketWriter, to: &mut PacketWriter) {
         while !self.is_paused
             && self.retry_at.is_none()
-            && self.unanswered.len() + self.blocking().map_or(0, HashMap::len) < self.limits.window
+            && self.in_flight.len() + self.blocking().map_or(0, HashMap::len) < self.limits.window
             && to.out.len() < MAX_UNSENT_BYTES / 2
             && let Some(Item { message, .. }) = self.waiting.front()
         {
             let verdict = self.suspects.verdict(message);
-            let goes_alone = self.is_stalled || self.is_isolating || verdict != Verdict::Send;
-            if (goes_alone && !self.unanswered.is_empty())
+            let sends_alone = self.is_stalled || self.is_isolating || verdict != Verdict::Send;
+            if (sends_alone && !self.in_flight.is_empty())
                 || self.is_in_use(message.pkid)
                 || (message.retain && message.qos != QoS::ExactlyOnce && self.is_unreleased(&message.topic))
             {
@@ -225,9 +225,9 @@ impl Flow {
         }
     }
 
-    fn send(&mut self, mut item: Item, verdict: Verdict, from: &mut Pen, to: &mut Pen) {
-        if verdict == Verdict::SetAside {
-            self.suspects.convict(&item.message);
+    fn send(&mut self, mut item: Item, verdict: Verdict, from: &mut PacketWriter, to: &mut PacketWriter) {
+        if verdict == Verdict::Undeliverable {
+            self.suspects.mark_poison(&item.message);
             self.counts.refused();
             return self.rejected.push((
                 item,
@@ -240,7 +240,7 @@ impl Flow {
         if item.source_qos == QoS::AtMostOnce {
             let mut ids = (1..=u16::MAX / 2).rev();
             item.message.pkid = ids
-                .find(|id| !self.is_in_use(*id) && !self.open.contains_key(id))
+                .find(|id| !self.is_in_use(*id) && !self.unreleased.contains_key(id))
                 .unwrap_or(1);
         }
         let Some(mut packet) = item.packet() else {
@@ -256,7 +256,7 @@ impl Flow {
                 || (self.leftover_ids.remove(&id) && !packet.dup))
         {
             self.cleared.insert(id);
-            to.ack(Step::Rel.of(id));
+            to.ack(Step::Rel.with_id(id));
         }
         if item.refusals == 0 {
             self.counts.sent();
@@ -266,27 +266,32 @@ impl Flow {
             self.acknowledge(&item, from);
         } else {
             (self.is_isolating, self.last_sent) = (verdict != Verdict::Send, Instant::now());
-            self.unanswered.push_back(item);
+            self.in_flight.push_back(item);
         }
         to.publish(packet);
     }
 
     /// Handles the receiver's PUBACK, PUBREC or PUBCOMP.
-    pub(crate) fn answer(&mut self, Ack { step, id, code }: Ack, from: &mut Pen, to: &mut Pen) {
+    pub(crate) fn on_ack(
+        &mut self,
+        Ack { step, id, code }: Ack,
+        from: &mut PacketWriter,
+        to: &mut PacketWriter,
+    ) {
         if step == Step::Comp {
-            if !self.cleared.remove(&id) && self.open.remove(&id).is_some() {
-                from.ack(Step::Comp.of(id));
+            if !self.cleared.remove(&id) && self.unreleased.remove(&id).is_some() {
+                from.ack(Step::Comp.with_id(id));
             }
-        } else if let Some(at) = self.unanswered.iter().position(|item| item.message.pkid == id)
-            && let Some(item) = self.unanswered.remove(at)
+        } else if let Some(at) = self.in_flight.iter().position(|item| item.message.pkid == id)
+            && let Some(item) = self.in_flight.remove(at)
         {
-            self.limits.retain &= !self.suspects.acquit(&item.message);
-            self.settle(item, code, from);
+            self.limits.retain &= !self.suspects.on_acknowledged(&item.message);
+            self.handle_outcome(item, code, from);
         }
         self.pump(from, to);
     }
 
-    fn settle(&mut self, mut item: Item, code: u8, from: &mut Pen) {
+    fn handle_outcome(&mut self, mut item: Item, code: u8, from: &mut PacketWriter) {
         // Always retry if the receiver is unavailable, busy, or over a window, rate or quota. Retry the peer's unspecific errors
         // a few times.
         if matches!(code, 0x88 | 0x89 | 0x93 | 0x96 | 0x97)
@@ -316,20 +321,20 @@ impl Flow {
     }
 
     /// Handles the sender's PUBREL.
-    pub(crate) fn release(&mut self, id: u16, from: &mut Pen, to: &mut Pen) {
+    pub(crate) fn release(&mut self, id: u16, from: &mut PacketWriter, to: &mut PacketWriter) {
         if self.limits.qos == QoS::ExactlyOnce {
-            self.open.entry(id).or_default();
-            to.ack(Step::Rel.of(id));
+            self.unreleased.entry(id).or_default();
+            to.ack(Step::Rel.with_id(id));
         } else {
-            self.open.remove(&id);
-            from.ack(Step::Comp.of(id));
+            self.unreleased.remove(&id);
+            from.ack(Step::Comp.with_id(id));
         }
     }
 
     /// Scores the in-flight messages after the receiver closed the connection. Returns whether one of them is the likely cause.
     pub(crate) fn blame(&mut self) -> bool {
-        let unanswered: Vec<_> = self.unanswered.iter().map(|item| &item.message).collect();
+        let in_flight: Vec<_> = self.in_flight.iter().map(|item| &item.message).collect();
         let unsent = self.waiting.iter().map(|item| &item.message);
-        self.suspects.blame(&unanswered, unsent, self.last_sent.elapsed())
+        self.suspects.blame(&in_flight, unsent, self.last_sent.elapsed())
     }
 }

@@ -12,14 +12,14 @@ use bytes::Bytes;
 
 use crate::wire::{Publish, digest};
 
-const PROMPT: Duration = Duration::from_millis(900);
+const PROMPT_CLOSE: Duration = Duration::from_millis(900);
 const PROMPT_SCORE: u8 = 4;
-const ISOLATED: u8 = 2 * PROMPT_SCORE;
+const ISOLATION_SCORE: u8 = 2 * PROMPT_SCORE;
 /// The initial score of a message that resembles the last poison message.
-const SIMILAR: u8 = 3 * PROMPT_SCORE;
-const CONVICTED: u8 = 5 * PROMPT_SCORE;
+const SIMILAR_SCORE: u8 = 3 * PROMPT_SCORE;
+const POISON_SCORE: u8 = 5 * PROMPT_SCORE;
 /// How long a conclusion about the peer is trusted before it is tested again.
-pub(crate) const RETEST: Duration = Duration::from_secs(3_600);
+pub(crate) const RETEST_INTERVAL: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -27,7 +27,7 @@ pub(crate) enum Verdict {
     SendAlone,
     /// The last attempt, without the retain flag: the receiver may not support retained messages.
     SendAloneUnretained,
-    SetAside,
+    Undeliverable,
 }
 
 #[derive(Debug, Default)]
@@ -45,7 +45,8 @@ impl Suspects {
     }
 
     pub(crate) fn refuses_retain(&self) -> bool {
-        self.refused_retain.is_some_and(|at| at.elapsed() < RETEST)
+        self.refused_retain
+            .is_some_and(|at| at.elapsed() < RETEST_INTERVAL)
     }
 
     fn score(&self, message: &Publish) -> u8 {
@@ -58,22 +59,22 @@ impl Suspects {
         };
         own.copied()
             .unwrap_or(0)
-            .max(if is_similar { SIMILAR } else { 0 })
+            .max(if is_similar { SIMILAR_SCORE } else { 0 })
     }
 
     pub(crate) fn verdict(&self, message: &Publish) -> Verdict {
         match self.score(message) {
-            score if score < ISOLATED => Verdict::Send,
-            score if score < CONVICTED => Verdict::SendAlone,
-            score if message.retain && !self.has_taken_retained && score < CONVICTED + PROMPT_SCORE => {
+            score if score < ISOLATION_SCORE => Verdict::Send,
+            score if score < POISON_SCORE => Verdict::SendAlone,
+            score if message.retain && !self.has_taken_retained && score < POISON_SCORE + PROMPT_SCORE => {
                 Verdict::SendAloneUnretained
             }
-            _ => Verdict::SetAside,
+            _ => Verdict::Undeliverable,
         }
     }
 
     /// Clears a message that the receiver has acknowledged. Returns whether it was accepted only without its retain flag.
-    pub(crate) fn acquit(&mut self, message: &Publish) -> bool {
+    pub(crate) fn on_acknowledged(&mut self, message: &Publish) -> bool {
         let was_unretained = self.verdict(message) == Verdict::SendAloneUnretained;
         if was_unretained {
             tracing::warn!(
@@ -90,7 +91,7 @@ impl Suspects {
         was_unretained
     }
 
-    pub(crate) fn convict(&mut self, message: &Publish) {
+    pub(crate) fn mark_poison(&mut self, message: &Publish) {
         self.scores.remove(&key(message));
         self.bad_topic = Some(Bytes::copy_from_slice(&message.topic));
         self.bad_size = Some(message.payload.len());
@@ -100,25 +101,25 @@ impl Suspects {
     /// whether the close was prompt.
     pub(crate) fn blame<'a>(
         &mut self,
-        unanswered: &[&Publish],
+        in_flight: &[&Publish],
         unsent: impl Iterator<Item = &'a Publish>,
         after: Duration,
     ) -> bool {
-        if unanswered.is_empty() {
+        if in_flight.is_empty() {
             return false;
         }
-        let points = if after < PROMPT { PROMPT_SCORE } else { 1 };
+        let points = if after < PROMPT_CLOSE { PROMPT_SCORE } else { 1 };
         let mut scores: HashMap<_, _> = unsent
             .map(key)
             .filter_map(|key| Some((key, *self.scores.get(&key)?)))
             .collect();
         scores.extend(
-            unanswered
+            in_flight
                 .iter()
                 .map(|message| (key(message), self.score(message).saturating_add(points))),
         );
         self.scores = scores;
-        after < PROMPT
+        after < PROMPT_CLOSE
     }
 }
 

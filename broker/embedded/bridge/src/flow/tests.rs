@@ -4,24 +4,24 @@ use super::*;
 use crate::config::Version;
 use crate::wire::{Packet, Publish, read};
 
-struct Both {
+struct Harness {
     flow: Flow,
-    from: Pen,
-    to: Pen,
+    from: PacketWriter,
+    to: PacketWriter,
 }
 
-impl Both {
-    fn new(limits: Limits, begins_anew: bool) -> Self {
+impl Harness {
+    fn new(limits: Limits, sender_lost_session: bool) -> Self {
         Self {
             flow: Flow::new(
                 "the peer",
                 limits,
-                begins_anew,
+                sender_lost_session,
                 Arc::default(),
                 Suspects::default(),
             ),
-            from: Pen::new(Version::V5),
-            to: Pen::new(Version::V5),
+            from: PacketWriter::new(Version::V5),
+            to: PacketWriter::new(Version::V5),
         }
     }
 
@@ -32,17 +32,17 @@ impl Both {
             .publish(Item::new(message, Instant::now()), &mut self.from, &mut self.to);
     }
 
-    fn answer(&mut self, step: Step, id: u16) {
-        self.flow.answer(step.of(id), &mut self.from, &mut self.to);
+    fn ack(&mut self, step: Step, id: u16) {
+        self.flow.on_ack(step.with_id(id), &mut self.from, &mut self.to);
     }
 
     /// Drains and describes the packets written to the sender and to the receiver.
-    fn said(&mut self) -> (Vec<String>, Vec<String>) {
-        (said(&mut self.from.out), said(&mut self.to.out))
+    fn written(&mut self) -> (Vec<String>, Vec<String>) {
+        (written(&mut self.from.out), written(&mut self.to.out))
     }
 }
 
-fn said(out: &mut BytesMut) -> Vec<String> {
+fn written(out: &mut BytesMut) -> Vec<String> {
     let mut all = Vec::new();
     while let Some(packet) = read(Version::V5, out).unwrap() {
         all.push(match packet {
@@ -55,30 +55,30 @@ fn said(out: &mut BytesMut) -> Vec<String> {
 }
 
 #[test]
-fn the_sender_is_answered_when_the_receiver_has_answered() {
-    let mut both = Both::new(Limits::default(), false);
-    both.publish(7, QoS::AtLeastOnce);
-    assert_eq!(both.said(), (vec![], vec!["publish 7 1".into()]));
-    both.answer(Step::Ack, 7);
-    assert_eq!(both.said(), (vec!["Ack 7".into()], vec![]));
+fn sender_is_acknowledged_only_after_the_receiver() {
+    let mut harness = Harness::new(Limits::default(), false);
+    harness.publish(7, QoS::AtLeastOnce);
+    assert_eq!(harness.written(), (vec![], vec!["publish 7 1".into()]));
+    harness.ack(Step::Ack, 7);
+    assert_eq!(harness.written(), (vec!["Ack 7".into()], vec![]));
 }
 
 #[test]
-fn the_receivers_window_is_kept() {
+fn the_receivers_window_is_respected() {
     let limits = Limits {
         window: 1,
         ..Limits::default()
     };
-    let mut both = Both::new(limits, false);
-    both.publish(1, QoS::ExactlyOnce);
-    both.publish(2, QoS::AtLeastOnce);
-    assert_eq!(both.said().1, ["publish 1 2"]);
-    both.answer(Step::Rec, 1);
-    assert!(both.said().1.is_empty());
-    both.flow.release(1, &mut both.from, &mut both.to);
-    both.answer(Step::Comp, 1);
+    let mut harness = Harness::new(limits, false);
+    harness.publish(1, QoS::ExactlyOnce);
+    harness.publish(2, QoS::AtLeastOnce);
+    assert_eq!(harness.written().1, ["publish 1 2"]);
+    harness.ack(Step::Rec, 1);
+    assert!(harness.written().1.is_empty());
+    harness.flow.release(1, &mut harness.from, &mut harness.to);
+    harness.ack(Step::Comp, 1);
     assert_eq!(
-        both.said(),
+        harness.written(),
         (vec!["Comp 1".into()], vec!["Rel 1".into(), "publish 2 1".into()])
     );
 }
@@ -89,105 +89,111 @@ fn a_receiver_without_qos_2_gets_qos_1() {
         qos: QoS::AtLeastOnce,
         ..Limits::default()
     };
-    let mut both = Both::new(limits, false);
-    both.publish(1, QoS::ExactlyOnce);
-    both.answer(Step::Ack, 1);
-    both.flow.release(1, &mut both.from, &mut both.to);
+    let mut harness = Harness::new(limits, false);
+    harness.publish(1, QoS::ExactlyOnce);
+    harness.ack(Step::Ack, 1);
+    harness.flow.release(1, &mut harness.from, &mut harness.to);
     assert_eq!(
-        both.said(),
+        harness.written(),
         (vec!["Rec 1".into(), "Comp 1".into()], vec!["publish 1 1".into()])
     );
 }
 
 #[test]
-fn an_id_of_a_forgotten_session_is_another_messages() {
-    let mut both = Both::new(Limits::default(), true);
-    both.publish(1, QoS::ExactlyOnce);
-    both.answer(Step::Comp, 1);
-    assert_eq!(both.said(), (vec![], vec!["Rel 1".into(), "publish 1 2".into()]));
-    both.answer(Step::Rec, 1);
-    both.answer(Step::Comp, 1);
-    assert_eq!(both.said().0, ["Rec 1", "Comp 1"]);
-    both.publish(1, QoS::ExactlyOnce);
-    assert_eq!(both.said().1, ["publish 1 2"]);
+fn packet_ids_of_a_lost_session_are_released_before_reuse() {
+    let mut harness = Harness::new(Limits::default(), true);
+    harness.publish(1, QoS::ExactlyOnce);
+    harness.ack(Step::Comp, 1);
+    assert_eq!(
+        harness.written(),
+        (vec![], vec!["Rel 1".into(), "publish 1 2".into()])
+    );
+    harness.ack(Step::Rec, 1);
+    harness.ack(Step::Comp, 1);
+    assert_eq!(harness.written().0, ["Rec 1", "Comp 1"]);
+    harness.publish(1, QoS::ExactlyOnce);
+    assert_eq!(harness.written().1, ["publish 1 2"]);
 }
 
 #[test]
-fn what_is_too_long_does_not_come_again() {
+fn an_oversized_message_is_rejected_and_acknowledged() {
     let limits = Limits {
         packet_bytes: 5,
         ..Limits::default()
     };
-    let mut both = Both::new(limits, false);
-    both.publish(1, QoS::AtLeastOnce);
-    assert_eq!(both.said(), (vec![], vec![]));
-    let (item, _) = both.flow.rejected.pop().unwrap();
-    both.flow.acknowledge(&item, &mut both.from);
-    assert_eq!(both.said(), (vec!["Ack 1".into()], vec![]));
+    let mut harness = Harness::new(limits, false);
+    harness.publish(1, QoS::AtLeastOnce);
+    assert_eq!(harness.written(), (vec![], vec![]));
+    let (item, _) = harness.flow.rejected.pop().unwrap();
+    harness.flow.acknowledge(&item, &mut harness.from);
+    assert_eq!(harness.written(), (vec!["Ack 1".into()], vec![]));
 }
 
 #[test]
 fn a_full_receiver_is_retried_in_order_with_one_message() {
-    let mut both = Both::new(Limits::default(), false);
-    both.publish(1, QoS::AtLeastOnce);
-    both.publish(2, QoS::AtLeastOnce);
-    both.said();
+    let mut harness = Harness::new(Limits::default(), false);
+    harness.publish(1, QoS::AtLeastOnce);
+    harness.publish(2, QoS::AtLeastOnce);
+    harness.written();
     for id in [1, 2] {
-        both.flow.answer(
+        harness.flow.on_ack(
             Ack {
                 code: 0x97,
-                ..Step::Ack.of(id)
+                ..Step::Ack.with_id(id)
             },
-            &mut both.from,
-            &mut both.to,
+            &mut harness.from,
+            &mut harness.to,
         );
     }
-    both.publish(3, QoS::AtLeastOnce);
-    assert_eq!(both.said(), (vec![], vec![]));
-    both.flow.retry_at = None;
-    both.flow.pump(&mut both.from, &mut both.to);
-    assert_eq!(both.said().1, ["publish 1 1"]);
-    both.answer(Step::Ack, 1);
-    assert_eq!(both.said().1, ["publish 2 1", "publish 3 1"]);
+    harness.publish(3, QoS::AtLeastOnce);
+    assert_eq!(harness.written(), (vec![], vec![]));
+    harness.flow.retry_at = None;
+    harness.flow.pump(&mut harness.from, &mut harness.to);
+    assert_eq!(harness.written().1, ["publish 1 1"]);
+    harness.ack(Step::Ack, 1);
+    assert_eq!(harness.written().1, ["publish 2 1", "publish 3 1"]);
 }
 
 #[test]
 fn a_release_from_an_earlier_connection_occupies_the_window() {
-    let mut both = Both::new(
+    let mut harness = Harness::new(
         Limits {
             window: 1,
             ..Limits::default()
         },
         false,
     );
-    both.flow.release(1, &mut both.from, &mut both.to);
-    both.publish(2, QoS::ExactlyOnce);
-    assert_eq!(both.said().1, ["Rel 1"]);
-    both.answer(Step::Comp, 1);
-    assert_eq!(both.said().1, ["publish 2 2"]);
+    harness.flow.release(1, &mut harness.from, &mut harness.to);
+    harness.publish(2, QoS::ExactlyOnce);
+    assert_eq!(harness.written().1, ["Rel 1"]);
+    harness.ack(Step::Comp, 1);
+    assert_eq!(harness.written().1, ["publish 2 2"]);
 }
 
 #[test]
 fn a_retained_value_does_not_overtake_an_unreleased_one() {
-    let mut both = Both::new(Limits::default(), false);
+    let mut harness = Harness::new(Limits::default(), false);
     for (pkid, qos) in [(1, QoS::ExactlyOnce), (0, QoS::AtMostOnce)] {
         let message = Publish {
             pkid,
             retain: true,
             ..Publish::new("a", qos, "m", None)
         };
-        both.flow
-            .publish(Item::new(message, Instant::now()), &mut both.from, &mut both.to);
+        harness.flow.publish(
+            Item::new(message, Instant::now()),
+            &mut harness.from,
+            &mut harness.to,
+        );
     }
-    both.answer(Step::Rec, 1);
-    assert_eq!(both.said().1, ["publish 1 2"]);
-    both.answer(Step::Comp, 1);
-    assert_eq!(both.said().1, ["publish 0 0"]);
+    harness.ack(Step::Rec, 1);
+    assert_eq!(harness.written().1, ["publish 1 2"]);
+    harness.ack(Step::Comp, 1);
+    assert_eq!(harness.written().1, ["publish 0 0"]);
 }
 
 #[test]
 fn time_in_the_bridge_counts_towards_expiry() {
-    let mut both = Both::new(Limits::default(), false);
+    let mut harness = Harness::new(Limits::default(), false);
     let mut message = Publish {
         pkid: 1,
         ..Publish::new("a", QoS::AtLeastOnce, "m", None)
@@ -197,16 +203,16 @@ fn time_in_the_bridge_counts_towards_expiry() {
         message,
         Instant::now().checked_sub(Duration::from_secs(3)).unwrap(),
     );
-    both.flow.publish(item, &mut both.from, &mut both.to);
-    assert_eq!(both.said(), (vec!["Ack 1".into()], vec![]));
+    harness.flow.publish(item, &mut harness.from, &mut harness.to);
+    assert_eq!(harness.written(), (vec!["Ack 1".into()], vec![]));
 }
 
 #[test]
 fn incoming_messages_do_not_wait_for_the_peers_releases() {
-    let mut both = Both::new(Limits::default(), false);
-    (both.flow.receiver, both.flow.limits.window) = (crate::connect::HOME, 1);
-    both.publish(1, QoS::ExactlyOnce);
-    both.publish(2, QoS::ExactlyOnce);
-    both.answer(Step::Rec, 1);
-    assert_eq!(both.said().1, ["publish 1 2", "publish 2 2"]);
+    let mut harness = Harness::new(Limits::default(), false);
+    (harness.flow.receiver, harness.flow.limits.window) = (crate::connect::LOCAL, 1);
+    harness.publish(1, QoS::ExactlyOnce);
+    harness.publish(2, QoS::ExactlyOnce);
+    harness.ack(Step::Rec, 1);
+    assert_eq!(harness.written().1, ["publish 1 2", "publish 2 2"]);
 }

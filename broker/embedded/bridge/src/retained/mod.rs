@@ -4,11 +4,11 @@
 //! that both sides had. Checkpoints then record what was forwarded, and send the local value wherever the peer ended up with a
 //! different one.
 
-mod ledger;
 mod reader;
 mod remote;
 pub(crate) mod rows;
 mod snapshot;
+mod tracker;
 
 use std::collections::HashMap;
 use std::mem::{replace, take};
@@ -19,25 +19,25 @@ use front_mqtt::BridgeStore;
 use rumqttc::v5::mqttbytes::QoS;
 use tokio::time::sleep;
 
-pub(crate) use self::ledger::Ledger;
-use self::ledger::{ABSENT, Action, Local, MAX_TOPICS};
 pub(crate) use self::reader::Reader;
 pub(crate) use self::remote::SnapshotFailures;
 use self::rows::Row;
 pub(crate) use self::snapshot::{Arrival, Observed};
 use self::snapshot::{Expected, Phase, Snapshot};
+pub(crate) use self::tracker::RetainedTracker;
+use self::tracker::{ABSENT, Action, Local, MAX_TOPICS};
 use crate::config::Version;
 use crate::error::Result;
 use crate::flow::Item;
 use crate::relay::Relay;
 use crate::subscribe::SMALL_WINDOW;
-use crate::topics::{Way, matches};
+use crate::topics::{FlowDirection, matches};
 use crate::wire::{Packet, Publish, digest, read};
 
 /// How long a topic must be quiet before its checkpoint, and how long a peer gets to send a retained message late.
-const SETTLE: Duration = Duration::from_millis(250);
+const QUIET_PERIOD: Duration = Duration::from_millis(250);
 /// Number of topics that are read, sent or probed together.
-const BATCH: usize = 64;
+const TOPICS_PER_BATCH: usize = 64;
 
 impl Relay<'_> {
     fn target(&self, topic: &str) -> Option<String> {
@@ -84,28 +84,28 @@ impl Relay<'_> {
 
     /// Subscribes, and applies the peer's values. Returns the filters that were compared.
     async fn fetch_values(&mut self) -> Result<Vec<String>> {
-        let is_new_session = self.memory.ledger.is_peer_reset;
+        let is_new_session = self.peer_state.tracker.is_peer_reset;
         if !is_new_session && !self.snapshot_filters().is_empty() {
             // From here on a live message supersedes the snapshot. Drain the backlog first, because it may be older than a QoS 0
             // change made during the outage.
             self.drain(Duration::MAX).await?;
         }
-        self.memory.ledger.stale_copies = HashMap::new();
+        self.peer_state.tracker.stale_copies = HashMap::new();
         if let Some(store) = self.store {
             self.find_local_changes(store).await?;
         }
-        let ledger = &mut self.memory.ledger;
-        (ledger.is_peer_reset, ledger.assumes_stored) = (false, !self.bridge.config.snapshot_connection);
-        if self.memory.subscriptions.confirmed.is_recently_extended() {
+        let tracker = &mut self.peer_state.tracker;
+        (tracker.is_peer_reset, tracker.assumes_stored) = (false, !self.bridge.config.snapshot_connection);
+        if self.peer_state.subscriptions.confirmed.is_recently_extended() {
             // A newly added filter may have more retained values than fit in the session's queue.
-            ledger.snapshot.get_or_insert_default();
+            tracker.snapshot.get_or_insert_default();
         }
-        if let Some(snapshot) = &mut ledger.snapshot {
+        if let Some(snapshot) = &mut tracker.snapshot {
             snapshot.is_new_session = is_new_session;
         }
         // Read first only if there are local values and an earlier subscription. Otherwise no pending live message can be
         // mistaken for an unchanged value.
-        let reads_first = !is_new_session && ledger.snapshot.is_some();
+        let reads_first = !is_new_session && tracker.snapshot.is_some();
         let read = if reads_first {
             self.read_snapshot().await?
         } else {
@@ -114,7 +114,12 @@ impl Relay<'_> {
         let mirrored = self.subscribe_and_confirm(&read, is_new_session).await?;
         self.open().await?;
         self.await_snapshot().await?;
-        let count = self.memory.ledger.snapshot.as_ref().map_or(0, Snapshot::seen);
+        let count = self
+            .peer_state
+            .tracker
+            .snapshot
+            .as_ref()
+            .map_or(0, Snapshot::seen);
         if !reads_first && count >= SMALL_WINDOW {
             // The peer drops the values that exceed the session's queue.
             self.read_snapshot().await?;
@@ -124,7 +129,7 @@ impl Relay<'_> {
 
     pub(crate) async fn subscribe_and_compare(&mut self) -> Result<()> {
         let mirrored = self.fetch_values().await?;
-        let snapshot = self.memory.ledger.snapshot.take().unwrap_or_default();
+        let snapshot = self.peer_state.tracker.snapshot.take().unwrap_or_default();
         // Without a persistent session, only a surviving value proves that the peer has not lost all of them.
         let has_kept_state = self.bridge.config.keeps_session() || snapshot.has_match;
         let mut deleted = Vec::new();
@@ -137,24 +142,24 @@ impl Relay<'_> {
             let was_requested =
                 source.is_some_and(|(source, _)| mirrored.iter().any(|filter| matches(&source, filter)));
             let is_shared = self.is_shared(&topic);
-            let ledger = &mut self.memory.ledger;
-            let was_shown = ledger.rows.get(&topic).is_some_and(|row| row.is_visible)
-                || ledger
+            let tracker = &mut self.peer_state.tracker;
+            let was_visible = tracker.rows.get(&topic).is_some_and(|row| row.is_visible)
+                || tracker
                     .changes
                     .get(&topic)
-                    .is_some_and(|change| change.way == Way::In);
+                    .is_some_and(|change| change.direction == FlowDirection::In);
             let was_at_peer = if is_shared {
-                has_kept_state && was_shown
+                has_kept_state && was_visible
             } else {
                 expected.local.is_from_peer
             };
             let is_write_only = self.bridge.config.keeps_session()
-                && !was_shown
-                && ledger.rows.get(&topic).is_some_and(|row| row.is_hidden);
+                && !was_visible
+                && tracker.rows.get(&topic).is_some_and(|row| row.is_hidden);
             if was_requested && was_at_peer {
                 deleted.push(topic);
             } else if is_shared && !is_write_only {
-                ledger.repair(&topic);
+                tracker.repair(&topic);
             }
         }
         self.delete_local(&deleted).await?;
@@ -167,33 +172,33 @@ impl Relay<'_> {
         let mut values = self
             .read_local(store, &bridge.topics.retained_filters(), drop)
             .await?;
-        let ledger = &self.memory.ledger;
-        for topic in ledger.rows.keys().chain(ledger.changes.keys()) {
+        let tracker = &self.peer_state.tracker;
+        for topic in tracker.rows.keys().chain(tracker.changes.keys()) {
             values.entry(topic.clone()).or_default();
         }
         let mut obsolete = Vec::new();
         for (topic, (local, ())) in values {
             let (is_outbound, is_shared) = (self.target(&topic).is_some(), self.is_shared(&topic));
-            let ledger = &mut self.memory.ledger;
+            let tracker = &mut self.peer_state.tracker;
             let is_own = is_outbound && local.digest != ABSENT && !local.is_from_peer;
-            if bridge.config.resend_retained && is_own && !ledger.is_in_transit(&topic) {
-                ledger.repair(&topic);
+            if bridge.config.resend_retained && is_own && !tracker.is_in_transit(&topic) {
+                tracker.repair(&topic);
             }
-            let has_changed = ledger.has_changed(&topic, local);
-            if ledger.is_peer_reset && !has_changed && bridge.config.keeps_session() {
+            let has_changed = tracker.has_changed(&topic, local);
+            if tracker.is_peer_reset && !has_changed && bridge.config.keeps_session() {
                 // Delete the row, as before the first connection, so that a value missing at the peer is not taken for a
                 // deletion.
-                obsolete.extend(ledger.rows.remove(&topic).map(|row| row.version));
-                ledger.changes.remove(&topic);
+                obsolete.extend(tracker.rows.remove(&topic).map(|row| row.version));
+                tracker.changes.remove(&topic);
             }
             if bridge.topics.retained_source(&topic).is_some() {
-                ledger.expect(&topic, local, is_shared);
+                tracker.expect(&topic, local, is_shared);
             }
-            let is_known = !ledger.is_peer_reset
-                && (ledger.rows.contains_key(&topic) || ledger.changes.contains_key(&topic));
+            let is_known = !tracker.is_peer_reset
+                && (tracker.rows.contains_key(&topic) || tracker.changes.contains_key(&topic));
             let is_new = !is_known && !is_shared && !local.is_from_peer;
-            if is_outbound && (has_changed || is_new) && !ledger.is_in_transit(&topic) {
-                ledger.repair(&topic);
+            if is_outbound && (has_changed || is_new) && !tracker.is_in_transit(&topic) {
+                tracker.repair(&topic);
             }
         }
         self.during(rows::remove(store, obsolete)).await
@@ -202,8 +207,8 @@ impl Relay<'_> {
     /// Waits for the retained messages of the subscriptions just made.
     async fn await_snapshot(&mut self) -> Result<()> {
         if !self
-            .memory
-            .ledger
+            .peer_state
+            .tracker
             .snapshot
             .as_ref()
             .is_some_and(Snapshot::is_requested)
@@ -211,14 +216,14 @@ impl Relay<'_> {
             return Ok(());
         }
         self.drain(Duration::MAX).await?;
-        if let Some(snapshot) = &mut self.memory.ledger.snapshot
+        if let Some(snapshot) = &mut self.peer_state.tracker.snapshot
             && snapshot.topics.values().any(Expected::is_missing)
         {
             snapshot.phase = Phase::Lingering;
-            self.during(sleep(SETTLE)).await?;
+            self.during(sleep(QUIET_PERIOD)).await?;
             self.drain(Duration::MAX).await?;
         }
-        self.memory.ledger.end_requests();
+        self.peer_state.tracker.end_requests();
         Ok(())
     }
 
@@ -235,7 +240,7 @@ impl Relay<'_> {
             let (local, ()) = values.remove(topic).unwrap_or_default();
             let is_shared = self.is_shared(topic);
             if is_shared || local.is_from_peer {
-                self.memory.ledger.expect(topic, local, is_shared).is_stored |=
+                self.peer_state.tracker.expect(topic, local, is_shared).is_stored |=
                     stored.contains(topic) && local.digest != ABSENT;
                 probes.extend(mapping.retained_source(topic));
             }
@@ -243,11 +248,11 @@ impl Relay<'_> {
         self.read_topics(&mut probes).await?;
         let granted = self.probe(&probes).await?;
         self.await_snapshot().await?;
-        let snapshot = self.memory.ledger.snapshot.take().unwrap_or_default();
-        let asked = granted
+        let snapshot = self.peer_state.tracker.snapshot.take().unwrap_or_default();
+        let probed = granted
             .iter()
-            .filter_map(|source| Some(mapping.carry(Way::In, source)?.0));
-        Ok(asked
+            .filter_map(|source| Some(mapping.map_topic(FlowDirection::In, source)?.0));
+        Ok(probed
             .filter(|topic| snapshot.topics.get(topic).is_some_and(Expected::is_missing))
             .collect())
     }
@@ -256,12 +261,12 @@ impl Relay<'_> {
     /// is confirmed by a probe first.
     async fn delete_local(&mut self, candidates: &[String]) -> Result<()> {
         let mut count = 0;
-        for batch in candidates.chunks(BATCH) {
+        for batch in candidates.chunks(TOPICS_PER_BATCH) {
             for topic in self.find_absent(batch, &[]).await? {
-                self.push(Way::In, &topic, topic.clone(), None);
+                self.push(FlowDirection::In, &topic, topic.clone(), None);
                 count += 1;
             }
-            self.flush(Way::In).await?;
+            self.flush(FlowDirection::In).await?;
         }
         if count > 0 {
             tracing::info!(
@@ -273,11 +278,13 @@ impl Relay<'_> {
     }
 
     /// Sets a retained value, or deletes it.
-    fn push(&mut self, way: Way, topic: &str, target: String, message: Option<Publish>) {
+    fn push(&mut self, direction: FlowDirection, topic: &str, target: String, message: Option<Publish>) {
         let mut message = message.unwrap_or_else(|| Publish::new(topic, QoS::AtMostOnce, "", None));
-        self.via.stamp(way, topic, &mut message);
-        self.memory.ledger.passed(way, topic, &message);
-        let (flow, from, to) = self.flow(way);
+        self.via.stamp(direction, topic, &mut message);
+        self.peer_state
+            .tracker
+            .record_forwarded(direction, topic, &message);
+        let (flow, from, to) = self.flow(direction);
         flow.publish(Item::repair(message, target), from, to);
     }
 
@@ -286,36 +293,36 @@ impl Relay<'_> {
         let Some(store) = self.store else {
             return self.until(|_| false).await;
         };
-        self.until(|relay| !relay.memory.ledger.changes.is_empty())
+        self.until(|relay| !relay.peer_state.tracker.changes.is_empty())
             .await?;
-        let (bridge, mut topics) = (self.bridge, self.memory.ledger.begin_round());
+        let (bridge, mut topics) = (self.bridge, self.peer_state.tracker.begin_round());
         for topic in topics.extract_if(.., |topic| bridge.topics.retained_target(topic).is_none()) {
-            self.memory.ledger.changes.remove(&topic);
+            self.peer_state.tracker.changes.remove(&topic);
         }
-        self.during(sleep(SETTLE)).await?;
-        topics.retain(|topic| self.memory.ledger.is_quiet(topic));
+        self.during(sleep(QUIET_PERIOD)).await?;
+        topics.retain(|topic| self.peer_state.tracker.is_quiet(topic));
         if !topics.is_empty() {
-            self.flush(Way::In).await?;
+            self.flush(FlowDirection::In).await?;
         }
-        for batch in topics.chunks(BATCH) {
-            self.settle(store, batch).await?;
+        for batch in topics.chunks(TOPICS_PER_BATCH) {
+            self.reconcile_batch(store, batch).await?;
         }
         Ok(())
     }
 
-    async fn settle(&mut self, store: &BridgeStore, topics: &[String]) -> Result<()> {
+    async fn reconcile_batch(&mut self, store: &BridgeStore, topics: &[String]) -> Result<()> {
         let mut values = self.read_local(store, topics, Some).await?;
         // If a value that was just read is still queued for the peer, delivering it marks its topic as no longer quiet.
         self.await_delivery(store).await?;
-        self.flush(Way::Out).await?;
+        self.flush(FlowDirection::Out).await?;
         let (mut saved, mut removed, mut unseen) = (Vec::new(), Vec::new(), Vec::new());
         for topic in topics {
             let (local, message) = values.remove(topic).unwrap_or_default();
             match (
-                self.memory.ledger.settle(topic, local, Instant::now()),
+                self.peer_state.tracker.reconcile(topic, local, Instant::now()),
                 self.target(topic),
             ) {
-                (Some(Action::Push), Some(target)) => self.push(Way::Out, topic, target, message),
+                (Some(Action::Push), Some(target)) => self.push(FlowDirection::Out, topic, target, message),
                 (Some(Action::Remove(version)), _) => removed.push(version),
                 (Some(Action::Save), _) => saved.push(topic.clone()),
                 _ => {}
@@ -323,7 +330,7 @@ impl Relay<'_> {
         }
         for topic in &saved {
             if self.is_shared(topic)
-                && let Some(row) = self.memory.ledger.rows.get_mut(topic)
+                && let Some(row) = self.peer_state.tracker.rows.get_mut(topic)
                 && !row.is_visible
                 && !replace(&mut row.is_probed, true)
             {
@@ -337,19 +344,20 @@ impl Relay<'_> {
             .await?;
         self.set_versions(versions);
         let mut contested = topics.to_vec();
-        let ledger = &mut self.memory.ledger;
-        contested.retain(|topic| !ledger.changes.contains_key(topic) && ledger.contested.contains_key(topic));
+        let tracker = &mut self.peer_state.tracker;
+        contested
+            .retain(|topic| !tracker.changes.contains_key(topic) && tracker.contested.contains_key(topic));
         let mut stored = contested.clone();
-        stored.retain(|topic| ledger.contested.remove(topic) == Some(false));
+        stored.retain(|topic| tracker.contested.remove(topic) == Some(false));
         contested.retain(|topic| self.is_shared(topic));
         for topic in self.find_absent(&contested, &stored).await? {
-            self.memory.ledger.repair(&topic);
+            self.peer_state.tracker.repair(&topic);
         }
         // Probe topics that the peer has never returned. Only after it has returned a topic does a later absence count as a
         // deletion.
         for topic in self.find_absent(&unseen, &unseen).await? {
-            self.memory
-                .ledger
+            self.peer_state
+                .tracker
                 .rows
                 .entry(topic)
                 .and_modify(|row| row.is_hidden = true);
@@ -363,19 +371,19 @@ impl Relay<'_> {
         let bridge = self.bridge;
         let last = self.during(store.last_message()).await??;
         self.during(async {
-            let mut pause = Duration::from_millis(2);
+            let mut delay = Duration::from_millis(2);
             while !bridge
                 .front
-                .has_delivered(&bridge.config.account, &bridge.home_id, last)
+                .has_delivered(&bridge.config.account, &bridge.local_client_id, last)
                 .await
             {
-                sleep(pause).await;
-                pause = SETTLE.min(pause * 2);
+                sleep(delay).await;
+                delay = QUIET_PERIOD.min(delay * 2);
             }
             // A value that is redelivered after a crash would replace a newer one at the peer.
             bridge
                 .front
-                .save_acknowledgements(&bridge.config.account, &bridge.home_id)
+                .save_acknowledgements(&bridge.config.account, &bridge.local_client_id)
                 .await;
         })
         .await
@@ -383,7 +391,7 @@ impl Relay<'_> {
 
     /// Stores the rows of new topics. Nothing is relayed meanwhile, so the rows are durable before their messages are written.
     pub(crate) async fn save_new_topics(&mut self) {
-        let topics = take(&mut self.memory.ledger.new_topics);
+        let topics = take(&mut self.peer_state.tracker.new_topics);
         if let Some(store) = self.store {
             let saving = rows::save(self.bridge, store, self.rows_of(topics));
             let versions = saving.await;
@@ -392,7 +400,7 @@ impl Relay<'_> {
     }
 
     fn rows_of(&self, topics: Vec<String>) -> Vec<(String, Row)> {
-        let rows = &self.memory.ledger.rows;
+        let rows = &self.peer_state.tracker.rows;
         topics
             .into_iter()
             .filter_map(|topic| rows.get(&topic).map(|row| (topic, *row)))
@@ -401,8 +409,8 @@ impl Relay<'_> {
 
     fn set_versions(&mut self, versions: Vec<(String, u64)>) {
         for (topic, version) in versions {
-            self.memory
-                .ledger
+            self.peer_state
+                .tracker
                 .rows
                 .entry(topic)
                 .and_modify(|row| row.version = version);

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use rumqttc::v5::mqttbytes::QoS;
 use tokio::time::timeout;
 
-use super::SETTLE;
-use crate::connect::{PATIENCE, in_time};
+use super::QUIET_PERIOD;
+use crate::connect::{STEP_TIMEOUT, with_timeout};
 use crate::error::{BridgeError, Result};
 use crate::link::Link;
 use crate::wire::{Packet, Publish};
@@ -42,14 +42,14 @@ impl Reader {
 
     /// Subscribes to `filters`. With `lingers`, reading also waits for late values, including those of earlier subscriptions.
     pub(super) fn subscribe(&mut self, filters: &[String], lingers: bool) {
-        self.link.outbox.pen.subscribe_stored(filters);
+        self.link.outbox.writer.subscribe_stored(filters);
         (self.ping, self.answered_at, self.is_subscribed) = (self.link.ping(), None, false);
-        self.linger = if lingers { SETTLE } else { Duration::ZERO };
+        self.linger = if lingers { QUIET_PERIOD } else { Duration::ZERO };
     }
 
     pub(super) async fn unsubscribe(&mut self, filters: &[String]) -> Result<()> {
-        self.link.outbox.pen.unsubscribe(filters.to_vec());
-        in_time("UNSUBSCRIBE", self.link.outbox.send_all()).await
+        self.link.outbox.writer.unsubscribe(filters.to_vec());
+        with_timeout("UNSUBSCRIBE", self.link.outbox.send_all()).await
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -60,9 +60,9 @@ impl Reader {
     /// belong to the bridge's session.
     pub(super) async fn ping_and_close(mut self) -> Result<()> {
         self.link.ping();
-        in_time("PINGREQ", async {
+        with_timeout("PINGREQ", async {
             self.link.outbox.send_all().await?;
-            while !matches!(self.link.inbox.next().await?, Packet::Pong) {}
+            while !matches!(self.link.inbox.next().await?, Packet::PingResp) {}
             Ok(())
         })
         .await?;
@@ -72,8 +72,8 @@ impl Reader {
 
     /// The connection has no will, so a failed DISCONNECT does no harm.
     pub(crate) async fn close(mut self) {
-        self.link.outbox.pen.disconnect();
-        let _ = timeout(SETTLE, self.link.outbox.send_all()).await;
+        self.link.outbox.writer.disconnect();
+        let _ = timeout(QUIET_PERIOD, self.link.outbox.send_all()).await;
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Publish>> {
@@ -87,7 +87,7 @@ impl Reader {
                         self.last_value = Instant::now();
                         return Ok(Some(message));
                     }
-                    Packet::Subscribed(_) => (self.is_subscribed, self.last_value) = (true, Instant::now()),
+                    Packet::SubAck(_) => (self.is_subscribed, self.last_value) = (true, Instant::now()),
                     _ => {}
                 }
             }
@@ -95,14 +95,20 @@ impl Reader {
                 if self.is_subscribed && self.last_value.elapsed() >= self.linger {
                     return Ok(None);
                 }
-                let limit = if self.is_subscribed { MAX_LINGER } else { PATIENCE };
+                let limit = if self.is_subscribed {
+                    MAX_LINGER
+                } else {
+                    STEP_TIMEOUT
+                };
                 if self.answered_at.get_or_insert_with(Instant::now).elapsed() > limit {
-                    return Err(BridgeError::Late("SUBSCRIBE"));
+                    return Err(BridgeError::Timeout("SUBSCRIBE"));
                 }
             }
             self.link.keep_alive()?;
-            in_time("SUBSCRIBE", self.link.outbox.send_all()).await?;
-            timeout(SETTLE, self.link.inbox.fill()).await.unwrap_or(Ok(()))?;
+            with_timeout("SUBSCRIBE", self.link.outbox.send_all()).await?;
+            timeout(QUIET_PERIOD, self.link.inbox.fill())
+                .await
+                .unwrap_or(Ok(()))?;
         }
     }
 }

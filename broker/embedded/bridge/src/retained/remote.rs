@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use futures_util::future::maybe_done;
 use tokio::time::sleep;
 
-use super::{BATCH, Reader};
+use super::{Reader, TOPICS_PER_BATCH};
 use crate::connect::{PEER, connect_snapshot};
 use crate::error::{BridgeError, Result};
 use crate::flow::Item;
-use crate::flow::suspects::RETEST;
+use crate::flow::suspects::RETEST_INTERVAL;
 use crate::relay::{Relay, Source};
 use crate::subscribe::FILTERS_PER_PACKET;
-use crate::topics::{Way, matches};
+use crate::topics::{FlowDirection, matches};
 use crate::wire::Publish;
 
 /// Limit on the changed values held in memory. Further ones are read in another pass.
@@ -61,11 +61,11 @@ impl Relay<'_> {
     /// Returns the filters to read on the snapshot connection. QoS 0 filters are omitted: reading them on the session puts no
     /// acknowledged message at risk.
     pub(super) fn snapshot_filters(&self) -> Vec<String> {
-        let (bridge, granted) = (self.bridge, &self.memory.subscriptions.granted);
+        let (bridge, granted) = (self.bridge, &self.peer_state.subscriptions.granted);
         if !bridge.config.snapshot_connection || self.store.is_none() {
             return Vec::new();
         }
-        let filters = bridge.topics.filters(Way::In).into_iter();
+        let filters = bridge.topics.filters(FlowDirection::In).into_iter();
         filters
             .filter(|(filter, qos)| *qos > 0 && granted.contains(filter) && bridge.topics.mirrors(filter))
             .map(|(filter, _)| filter)
@@ -80,7 +80,7 @@ impl Relay<'_> {
         }
         self.open_soon();
         let read = self.read_remote(&filters, Scope::Filters).await?;
-        self.memory.snapshot_failures.may_be_hidden = read.len() < filters.len();
+        self.peer_state.snapshot_failures.may_be_hidden = read.len() < filters.len();
         Ok(read)
     }
 
@@ -88,7 +88,7 @@ impl Relay<'_> {
     /// value. A probe on the session would queue a copy of the value, which looks like a live message if it is still queued on
     /// the next connection.
     pub(super) async fn read_topics(&mut self, probes: &mut Vec<(String, u8)>) -> Result<()> {
-        let failures = &self.memory.snapshot_failures;
+        let failures = &self.peer_state.snapshot_failures;
         let is_usable = self.bridge.config.snapshot_connection
             && failures.takeover_score < MAX_TAKEOVER_SCORE
             && failures
@@ -118,21 +118,21 @@ impl Relay<'_> {
                 Err(BridgeError::Snapshot(_)) if is_reused => continue,
                 Err(BridgeError::Snapshot(cause)) => {
                     // If the whole link has failed, that is the error to report.
-                    self.round_trip(Way::Out).await?;
+                    self.round_trip(FlowDirection::Out).await?;
                     self.log_snapshot_failure(cause);
                     return Ok(HashMap::new());
                 }
                 pass => pass?,
             };
-            self.memory.snapshot_failures.last = None;
+            self.peer_state.snapshot_failures.last = None;
             if !pass.changed.is_empty() {
                 // A change that is still queued in the session must arrive only that way.
                 self.drain(Duration::MAX).await?;
             }
             for (index, item) in pass.changed.into_iter().enumerate() {
-                self.forward(Way::In, item, Source::Snapshot);
-                if (index + 1) % BATCH == 0 {
-                    self.flush(Way::In).await?;
+                self.forward(FlowDirection::In, item, Source::Snapshot);
+                if (index + 1) % TOPICS_PER_BATCH == 0 {
+                    self.flush(FlowDirection::In).await?;
                 }
             }
             if pass.bytes < MAX_CHANGED_BYTES {
@@ -142,7 +142,7 @@ impl Relay<'_> {
     }
 
     fn log_snapshot_failure(&mut self, cause: String) {
-        let failures = &mut self.memory.snapshot_failures;
+        let failures = &mut self.peer_state.snapshot_failures;
         if failures.last.as_ref().is_none_or(|(last, _)| *last != cause) {
             let remedy = if failures.takeover_score >= MAX_TAKEOVER_SCORE {
                 "Set".to_owned()
@@ -162,10 +162,10 @@ impl Relay<'_> {
     }
 
     pub(super) fn log_repeats(&mut self) {
-        let count @ 1.. = std::mem::take(&mut self.memory.ledger.unproven) else {
+        let count @ 1.. = std::mem::take(&mut self.peer_state.tracker.unproven) else {
             return;
         };
-        let failures = &self.memory.snapshot_failures;
+        let failures = &self.peer_state.snapshot_failures;
         let hint = if failures.last.is_some() {
             "; the snapshot connection is unavailable".to_owned()
         } else if failures.may_be_hidden {
@@ -208,8 +208,8 @@ impl Relay<'_> {
                     is_requested = true;
                 }
                 if is_requested
-                    && let Some((topic, true)) = self.bridge.topics.carry(Way::In, &source)
-                    && self.memory.ledger.note_stored(&topic, &message.payload)
+                    && let Some((topic, true)) = self.bridge.topics.map_topic(FlowDirection::In, &source)
+                    && self.peer_state.tracker.note_stored(&topic, &message.payload)
                     && pass.bytes < MAX_CHANGED_BYTES
                 {
                     detach(&mut message);
@@ -231,9 +231,11 @@ impl Relay<'_> {
     /// Checks that a second connection does not take over the bridge's session. Some peers derive the client ID from the user
     /// name, so a clean start would discard that session and its queue. This check therefore connects without a clean start.
     async fn check_takeover(&mut self) -> Result<()> {
-        let failures = &self.memory.snapshot_failures;
+        let failures = &self.peer_state.snapshot_failures;
         if failures.takeover_score >= MAX_TAKEOVER_SCORE
-            && failures.last_takeover.is_some_and(|at| at.elapsed() < RETEST)
+            && failures
+                .last_takeover
+                .is_some_and(|at| at.elapsed() < RETEST_INTERVAL)
         {
             return Err(BridgeError::Snapshot(BridgeError::Takeover.to_string()));
         }
@@ -243,21 +245,21 @@ impl Relay<'_> {
             if matches!(connecting.as_mut().output_mut(), Some(Ok((_, welcome))) if welcome.session_present) {
                 self.during(sleep(TAKEOVER_DELAY)).await?;
             }
-            self.round_trip(Way::Out).await
+            self.round_trip(FlowDirection::Out).await
         }
         .await;
         let ended = match checked {
-            Err(error @ BridgeError::Ended { side: PEER, .. }) => Some(error),
+            Err(error @ BridgeError::Closed { side: PEER, .. }) => Some(error),
             checked => checked.map(|()| None)?,
         };
         (&mut connecting).await;
         let second = connecting
             .as_mut()
             .take_output()
-            .unwrap_or(Err(BridgeError::Late("CONNECT")));
+            .unwrap_or(Err(BridgeError::Timeout("CONNECT")));
         let (second, failures) = (
             second.map(|(link, _)| Reader::new(link)),
-            &mut self.memory.snapshot_failures,
+            &mut self.peer_state.snapshot_failures,
         );
         let Some(ended) = ended else {
             failures.takeover_score = 0;

@@ -67,7 +67,7 @@ fn destination(bridge: &Bridge, topic: &str) -> Option<u64> {
 fn filters_header(bridge: &Bridge) -> Vec<u8> {
     let mut header = vec![FILTERS_TAG];
     header.put_u64(digest(
-        format!("{} {}", bridge.config.address, bridge.peer_id).as_bytes(),
+        format!("{} {}", bridge.config.address, bridge.peer_client_id).as_bytes(),
     ));
     header
 }

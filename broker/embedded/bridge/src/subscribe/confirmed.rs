@@ -44,9 +44,9 @@ impl Confirmed {
     /// Records that the session now has all of `filters`. Recently added ones stay unconfirmed until the peer has probably
     /// persisted them.
     pub(super) fn confirm(&mut self, filters: impl Iterator<Item = (String, u8)>) {
-        let is_settled = !self.is_recently_extended();
+        let is_persisted = !self.is_recently_extended();
         self.filters = filters
-            .filter(|(filter, _)| is_settled || self.filters.contains_key(filter))
+            .filter(|(filter, _)| is_persisted || self.filters.contains_key(filter))
             .collect();
         self.is_current = true;
     }

@@ -9,12 +9,12 @@ use rumqttc::v5::mqttbytes::v5::RetainForwardRule;
 
 pub(crate) use self::confirmed::Confirmed;
 use crate::config::Version;
-use crate::connect::{PATIENCE, PEER};
+use crate::connect::{PEER, STEP_TIMEOUT};
 use crate::error::{BridgeError, Result};
-use crate::flow::suspects::RETEST;
+use crate::flow::suspects::RETEST_INTERVAL;
 use crate::relay::Relay;
 use crate::retained::rows;
-use crate::topics::{Way, is_filter, matches};
+use crate::topics::{FlowDirection, is_filter, matches};
 use crate::wire::{Publish, code_name};
 
 /// The subscription identifier that marks requested retained messages.
@@ -32,7 +32,7 @@ pub(crate) const SMALL_WINDOW: usize = 10;
 /// The smallest default queue length among common brokers. A filter with fewer values is renewed even if it is confirmed.
 const SMALL_QUEUE: usize = 100;
 const MOSQUITTO_QUEUE: usize = 1_000;
-const DRAIN_PAUSE: Duration = Duration::from_millis(10);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum wait between two probes for space in the peer's window.
 const MAX_PROBE_WAIT: Duration = Duration::from_secs(2);
 
@@ -113,7 +113,7 @@ impl Subscriptions {
             || (values >= SMALL_QUEUE && self.confirmed.filters.contains_key(filter))
     }
 
-    pub(crate) fn answered(&mut self) {
+    pub(crate) fn on_response(&mut self) {
         if let Some((key, missing)) = self.request.take() {
             match missing {
                 2.. => self.request = Some((key, missing - 1)),
@@ -133,39 +133,41 @@ impl Subscriptions {
     fn is_struck_out(&self, key: &str) -> bool {
         self.strikes
             .get(key)
-            .is_some_and(|(count, at)| *count >= MAX_STRIKES && at.elapsed() < RETEST)
+            .is_some_and(|(count, at)| *count >= MAX_STRIKES && at.elapsed() < RETEST_INTERVAL)
     }
 }
 
 impl Relay<'_> {
     pub(crate) fn subscribed(&mut self, codes: Vec<u8>) {
         // A renewal's SUBACK does not replace that of the request.
-        if self.memory.subscriptions.codes.is_empty() {
-            self.memory.subscriptions.codes = codes;
+        if self.peer_state.subscriptions.codes.is_empty() {
+            self.peer_state.subscriptions.codes = codes;
         }
-        self.memory.subscriptions.answered();
-        self.memory.ledger.subscribed();
+        self.peer_state.subscriptions.on_response();
+        self.peer_state.tracker.subscribed();
     }
 
     /// Waits for the responses to what was just written, and returns the codes of its SUBACK.
     async fn responses(&mut self, key: &str, count: u8) -> Result<Vec<u8>> {
-        self.memory.subscriptions.request = Some((key.to_owned(), count));
-        self.memory.subscriptions.codes.clear();
+        self.peer_state.subscriptions.request = Some((key.to_owned(), count));
+        self.peer_state.subscriptions.codes.clear();
         let start = Instant::now();
-        self.until(|relay| relay.memory.subscriptions.request.is_none() || start.elapsed() > PATIENCE)
-            .await?;
-        if self.memory.subscriptions.request.is_some() {
+        self.until(|relay| {
+            relay.peer_state.subscriptions.request.is_none() || start.elapsed() > STEP_TIMEOUT
+        })
+        .await?;
+        if self.peer_state.subscriptions.request.is_some() {
             // The request may only be stuck behind messages on a slow link.
-            self.round_trip(Way::Out).await?;
+            self.round_trip(FlowDirection::Out).await?;
         }
-        match self.memory.subscriptions.request {
-            Some(_) => Err(BridgeError::Late("SUBSCRIBE")),
-            None => Ok(std::mem::take(&mut self.memory.subscriptions.codes)),
+        match self.peer_state.subscriptions.request {
+            Some(_) => Err(BridgeError::Timeout("SUBSCRIBE")),
+            None => Ok(std::mem::take(&mut self.peer_state.subscriptions.codes)),
         }
     }
 
     async fn save_filters(&mut self) {
-        let known = &mut self.memory.subscriptions;
+        let known = &mut self.peer_state.subscriptions;
         let with_qos = |filter: &String| (filter.clone(), known.confirmed.filters.get(filter).copied());
         let filters: rows::Filters = known.granted.iter().map(with_qos).collect();
         if let Some(store) = self.store
@@ -180,39 +182,39 @@ impl Relay<'_> {
     /// Subscribes to get the retained messages of `filters`. The `permanent` ones are immediately renewed without the
     /// subscription identifier, so that live messages lack it. Returns the number of packets.
     fn request_snapshot(&mut self, filters: &[(String, u8)], permanent: &[(String, u8)]) -> u8 {
-        let (pen, has_ids) = (&mut self.peer.outbox.pen, self.outward.limits.subscription_ids);
-        self.memory.ledger.peer_marks &= has_ids;
-        pen.subscribe(
+        let (writer, has_ids) = (&mut self.peer.outbox.writer, self.outward.limits.subscription_ids);
+        self.peer_state.tracker.peer_marks &= has_ids;
+        writer.subscribe(
             filters,
             &RetainForwardRule::OnEverySubscribe,
             has_ids.then_some(SNAPSHOT_ID),
         );
         let is_renewed = has_ids && !permanent.is_empty();
         if is_renewed {
-            pen.subscribe(permanent, &RetainForwardRule::Never, None);
+            writer.subscribe(permanent, &RetainForwardRule::Never, None);
         }
-        let ledger = &mut self.memory.ledger;
-        ledger.subscribing(
+        let tracker = &mut self.peer_state.tracker;
+        tracker.subscribing(
             filters.iter().map(|(filter, _)| filter.as_str()),
             self.inward.outstanding() == 0,
             self.peer.ping(),
         );
         if !self.outward.is_paused {
-            ledger.apply_outbound();
+            tracker.apply_outbound();
         }
         1 + u8::from(is_renewed)
     }
 
     async fn unsubscribe_unwanted(&mut self) -> Result<()> {
-        let wanted = self.bridge.topics.filters(Way::In);
-        for filter in self.memory.subscriptions.active.clone().into_keys() {
+        let wanted = self.bridge.topics.filters(FlowDirection::In);
+        for filter in self.peer_state.subscriptions.active.clone().into_keys() {
             if wanted.iter().all(|(wanted, _)| *wanted != filter) {
-                if !self.memory.subscriptions.is_struck_out(&filter) {
-                    self.peer.outbox.pen.unsubscribe(vec![filter.clone()]);
+                if !self.peer_state.subscriptions.is_struck_out(&filter) {
+                    self.peer.outbox.writer.unsubscribe(vec![filter.clone()]);
                     self.responses(&filter, 1).await?;
                 }
-                self.memory.subscriptions.active.remove(&filter);
-                self.memory.subscriptions.granted.remove(&filter);
+                self.peer_state.subscriptions.active.remove(&filter);
+                self.peer_state.subscriptions.granted.remove(&filter);
             }
         }
         Ok(())
@@ -225,8 +227,8 @@ impl Relay<'_> {
         is_new_session: bool,
     ) -> Result<Vec<String>> {
         let (wanted, known) = (
-            self.bridge.topics.filters(Way::In),
-            &mut self.memory.subscriptions,
+            self.bridge.topics.filters(FlowDirection::In),
+            &mut self.peer_state.subscriptions,
         );
         known.confirmed.review(
             &wanted,
@@ -246,7 +248,7 @@ impl Relay<'_> {
         // lacks.
         self.save_filters().await;
         let mirrored = self.subscribe(Round::Compare { read, is_new_session }).await?;
-        let known = &mut self.memory.subscriptions;
+        let known = &mut self.peer_state.subscriptions;
         known
             .confirmed
             .confirm(wanted.into_iter().filter(|(filter, _)| mirrored.contains(filter)));
@@ -260,9 +262,9 @@ impl Relay<'_> {
     async fn subscribe(&mut self, round: Round<'_>) -> Result<Vec<String>> {
         let (bridge, mut mirrored) = (self.bridge, Vec::new());
         let (start, is_v5, mut has_requested) = (Instant::now(), bridge.config.version == Version::V5, false);
-        for (filter, qos) in bridge.topics.filters(Way::In) {
+        for (filter, qos) in bridge.topics.filters(FlowDirection::In) {
             let is_mirrored = self.store.is_some() && bridge.topics.mirrors(&filter);
-            let known = &self.memory.subscriptions;
+            let known = &self.peer_state.subscriptions;
             // A resumed session may lack a filter, so it is renewed. MQTT 3.1.1 cannot do that without getting the retained messages.
             let is_renewed = match round {
                 Round::Early if is_mirrored && !is_v5 && known.granted.contains(&filter) => continue,
@@ -278,7 +280,7 @@ impl Relay<'_> {
                 Round::Compare { is_new_session, .. } if is_mirrored => {
                     if std::mem::replace(&mut has_requested, true)
                         && !is_new_session
-                        && !self.memory.ledger.peer_marks
+                        && !self.peer_state.tracker.peer_marks
                     {
                         // Live messages that wait behind the previous snapshot would arrive after SUBACK.
                         self.drain(MAX_BACKLOG_WAIT.saturating_sub(start.elapsed()))
@@ -289,7 +291,7 @@ impl Relay<'_> {
                 Round::Compare { .. } => known.may_be_lost && !known.working.contains(&filter),
             };
             let (known, is_compared) = (
-                &mut self.memory.subscriptions,
+                &mut self.peer_state.subscriptions,
                 is_mirrored && round != Round::Early,
             );
             let refusal = if !is_filter(&filter) {
@@ -307,12 +309,12 @@ impl Relay<'_> {
                     } else {
                         RetainForwardRule::OnNewSubscribe
                     };
-                    self.peer.outbox.pen.subscribe(&request, &rule, None);
+                    self.peer.outbox.writer.subscribe(&request, &rule, None);
                     1
                 };
                 let codes = self.responses(&filter, packets).await?;
                 let refusal = codes.into_iter().find(|code| *code >= 0x80).map(code_name);
-                self.memory
+                self.peer_state
                     .subscriptions
                     .working
                     .extend(refusal.is_none().then(|| filter.clone()));
@@ -321,12 +323,15 @@ impl Relay<'_> {
                 None
             };
             if refusal.is_none() {
-                self.memory.subscriptions.active.insert(filter.clone(), Some(qos));
-                if self.memory.subscriptions.granted.insert(filter.clone())
+                self.peer_state
+                    .subscriptions
+                    .active
+                    .insert(filter.clone(), Some(qos));
+                if self.peer_state.subscriptions.granted.insert(filter.clone())
                     && is_mirrored
                     && round == Round::Early
                 {
-                    self.memory.subscriptions.confirmed.note_added();
+                    self.peer_state.subscriptions.confirmed.note_added();
                 }
                 mirrored.extend(is_compared.then(|| filter.clone()));
             }
@@ -340,12 +345,12 @@ impl Relay<'_> {
     /// Requests the retained messages of single topics, by subscribing to them briefly. Returns the topics whose subscription
     /// was granted.
     pub(crate) async fn probe(&mut self, topics: &[(String, u8)]) -> Result<Vec<String>> {
-        let (wanted, mut granted) = (self.bridge.topics.filters(Way::In), Vec::new());
+        let (wanted, mut granted) = (self.bridge.topics.filters(FlowDirection::In), Vec::new());
         for (index, chunk) in topics.chunks(FILTERS_PER_PACKET).enumerate() {
-            if self.memory.subscriptions.is_struck_out(PROBE) {
+            if self.peer_state.subscriptions.is_struck_out(PROBE) {
                 break;
             }
-            if index > 0 && !self.memory.ledger.peer_marks {
+            if index > 0 && !self.peer_state.tracker.peer_marks {
                 self.drain(MAX_PROBE_WAIT).await?;
             }
             let (mut filters, mut kept, mut temporary) = (Vec::new(), Vec::new(), Vec::new());
@@ -353,17 +358,21 @@ impl Relay<'_> {
                 let permanent = wanted.iter().find(|(filter, _)| filter == topic);
                 filters.push(permanent.unwrap_or(probe).clone());
                 temporary.extend(permanent.is_none().then(|| topic.clone()));
-                self.memory.subscriptions.active.entry(topic.clone()).or_default();
+                self.peer_state
+                    .subscriptions
+                    .active
+                    .entry(topic.clone())
+                    .or_default();
                 kept.extend(permanent.cloned());
             }
             let packets = self.request_snapshot(&filters, &kept);
             if !temporary.is_empty() {
-                self.peer.outbox.pen.unsubscribe(temporary.clone());
+                self.peer.outbox.writer.unsubscribe(temporary.clone());
             }
             let codes = self
                 .responses(PROBE, packets + u8::from(!temporary.is_empty()))
                 .await?;
-            self.memory
+            self.peer_state
                 .subscriptions
                 .active
                 .retain(|filter, _| !temporary.contains(filter));
@@ -380,8 +389,8 @@ impl Relay<'_> {
 
     /// Waits for the peer's queued messages first, since they look the same as the retained messages that a SUBSCRIBE returns.
     pub(crate) async fn await_backlog(&mut self) -> Result<()> {
-        let may_have_backlog =
-            !self.memory.ledger.is_peer_reset && !self.bridge.topics.filters(Way::In).is_empty();
+        let may_have_backlog = !self.peer_state.tracker.is_peer_reset
+            && !self.bridge.topics.filters(FlowDirection::In).is_empty();
         if may_have_backlog {
             // Steady traffic looks like a backlog, and the peer keeps nothing for a filter that it does not have yet.
             self.subscribe(Round::Early).await?;
@@ -406,8 +415,8 @@ impl Relay<'_> {
             }
             peak = peak.max(in_use);
             self.open().await?;
-            self.flush(Way::In).await?;
-            self.during(tokio::time::sleep(DRAIN_PAUSE)).await?;
+            self.flush(FlowDirection::In).await?;
+            self.during(tokio::time::sleep(DRAIN_POLL_INTERVAL)).await?;
         }
         Ok(())
     }

@@ -8,12 +8,12 @@ use serde::Serialize;
 
 use crate::connection::dispatch::Session;
 use crate::connection::{Local, WithClient};
-use crate::consume::deliver::Kind;
+use crate::consume::deliver::DeliveryKind;
 use crate::front::Front;
 
 /// Default and maximum number of connections per page.
-const PAGE: usize = 256;
-const MAX_PAGE: usize = 1_024;
+const DEFAULT_PAGE_SIZE: usize = 256;
+const MAX_PAGE_SIZE: usize = 1_024;
 /// Maximum number of consumers listed per connection.
 const MAX_CONSUMERS: usize = 1_024;
 
@@ -23,14 +23,14 @@ struct Amqpz {
     now: String,
     /// Number of connections on this node.
     connected: usize,
-    connections: Vec<Shown>,
+    connections: Vec<ConnectionInfo>,
     /// The `after` parameter for the next page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<u64>,
 }
 
 #[derive(Serialize)]
-struct Shown {
+struct ConnectionInfo {
     connection: u64,
     account: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,7 +60,7 @@ struct Consumer {
 }
 
 #[derive(Clone)]
-struct Wanted {
+struct ConnectionQuery {
     account: Option<Box<str>>,
     consumers: bool,
     after: u64,
@@ -73,71 +73,74 @@ pub(crate) fn handler(front: &Arc<Front>, node: String) -> Handler {
     of_function(move |request| {
         let (front, node) = (Arc::clone(&front), node.clone());
         async move {
-            let wanted = match wanted(&request) {
-                Ok(wanted) => wanted,
+            let options = match parse_query(&request) {
+                Ok(options) => options,
                 Err(problem) => return Reply::error(400, problem),
             };
-            let limit = wanted.limit;
-            let here = front.node.ask_all(move |_| connected(&wanted)).await;
-            let mut connections: Vec<Shown> = here.into_iter().flatten().collect();
-            connections.sort_by_key(|shown| shown.connection);
-            let is_more = connections.len() > limit;
+            let limit = options.limit;
+            let per_worker = front.node.query_workers(move |_| list_on_worker(&options)).await;
+            let mut connections: Vec<ConnectionInfo> = per_worker.into_iter().flatten().collect();
+            connections.sort_by_key(|info| info.connection);
+            let has_more = connections.len() > limit;
             connections.truncate(limit);
             Reply::json(&Amqpz {
                 node,
                 now: jiff::Timestamp::now().to_string(),
                 connected: front.open.count(),
-                next: connections.last().filter(|_| is_more).map(|last| last.connection),
+                next: connections
+                    .last()
+                    .filter(|_| has_more)
+                    .map(|last| last.connection),
                 connections,
             })
         }
     })
 }
 
-fn wanted(request: &Request) -> Result<Wanted, String> {
+fn parse_query(request: &Request) -> Result<ConnectionQuery, String> {
     let query = &request.query;
     let number = |name| query.uint(name).map_err(|problem| problem.to_string());
     let limit = usize::try_from(number("limit")?).unwrap_or(usize::MAX);
-    Ok(Wanted {
+    Ok(ConnectionQuery {
         account: query.get("account").map(Into::into),
         consumers: query.bool("consumers").map_err(|problem| problem.to_string())?,
         after: number("after")?,
         limit: match limit {
-            0 => PAGE,
-            limit => limit.min(MAX_PAGE),
+            0 => DEFAULT_PAGE_SIZE,
+            limit => limit.min(MAX_PAGE_SIZE),
         },
     })
 }
 
 /// This worker's first matching connections: one more than the limit, to detect a further page.
-fn connected(wanted: &Wanted) -> Vec<Shown> {
+fn list_on_worker(options: &ConnectionQuery) -> Vec<ConnectionInfo> {
     let mut pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
-    pairs.retain(|pair| pair.conn.id() > wanted.after);
+    pairs.retain(|pair| pair.conn.id() > options.after);
     pairs.sort_by_key(|pair| pair.conn.id());
-    let shown = pairs.iter().filter_map(|pair| describe(pair, wanted));
-    shown.take(wanted.limit + 1).collect()
+    let info = pairs.iter().filter_map(|pair| describe(pair, options));
+    info.take(options.limit + 1).collect()
 }
 
-fn describe(pair: &Pair<Session>, wanted: &Wanted) -> Option<Shown> {
-    let facts = &pair.connection.facts;
-    let shown = pair.connection.with_client(|client| {
+fn describe(pair: &Pair<Session>, options: &ConnectionQuery) -> Option<ConnectionInfo> {
+    let facts = &pair.connection.info;
+    let info = pair.connection.with_client(|client| {
         let account = &client.principal.account().name;
-        if wanted.account.as_deref().is_some_and(|only| only != account) {
+        if options.account.as_deref().is_some_and(|only| only != account) {
             return None;
         }
         let readers = client.readers.values();
         let consumers = readers.clone().filter_map(|reader| match &reader.kind {
-            Kind::Consumer(tag) => Some(Consumer {
+            DeliveryKind::Consumer(tag) => Some(Consumer {
                 channel: reader.channel,
                 tag: tag.clone(),
                 queue: reader.queue.clone(),
                 no_ack: reader.no_ack,
-                unacknowledged: reader.of_queue.open_count(),
+                unacknowledged: reader.queue_reader.unacked_count(),
             }),
-            Kind::Cancelled | Kind::Getter => None,
+            DeliveryKind::Cancelled | DeliveryKind::Getter => None,
         });
-        let most = if wanted.consumers { MAX_CONSUMERS } else { 0 };
-        Some(Shown {
+        let max_consumers = if options.consumers { MAX_CONSUMERS } else { 0 };
+        Some(ConnectionInfo {
             connection: pair.conn.id(),
             account: account.clone(),
             user: client.principal.user().map(str::to_owned),
@@ -148,11 +151,11 @@ fn describe(pair: &Pair<Session>, wanted: &Wanted) -> Option<Shown> {
                 .to_string(),
             channels: client.channels.len(),
             consumers: consumers.clone().count(),
-            unacknowledged: readers.map(|reader| reader.of_queue.open_count()).sum(),
-            unconfirmed: client.awaited.len(),
+            unacknowledged: readers.map(|reader| reader.queue_reader.unacked_count()).sum(),
+            unconfirmed: client.pending.len(),
             pending_bytes: pair.conn.pending_bytes(),
-            consumer_list: consumers.take(most).collect(),
+            consumer_list: consumers.take(max_consumers).collect(),
         })
     });
-    shown.flatten()
+    info.flatten()
 }

@@ -72,8 +72,8 @@ impl MetricSource for Metrics {
             connections,
         ));
         Box::pin(async move {
-            let here = self.0.node.ask_all(|_| held_here()).await;
-            let sum = here.into_iter().fold([0; 3], add);
+            let per_worker = self.0.node.query_workers(|_| counts_on_worker()).await;
+            let sum = per_worker.into_iter().fold([0; 3], add);
             let names = [
                 ("mainstem_amqp_channels", "Open channels on this node."),
                 ("mainstem_amqp_consumers", "Consumers connected to this node."),
@@ -82,8 +82,8 @@ impl MetricSource for Metrics {
                     "Unacknowledged queue messages delivered to clients of this node.",
                 ),
             ];
-            let of_clients = names.into_iter().zip(sum);
-            families.extend(of_clients.map(|((name, help), value)| gauge(name, help, value)));
+            let client_gauges = names.into_iter().zip(sum);
+            families.extend(client_gauges.map(|((name, help), value)| gauge(name, help, value)));
             if let Some(store) = self.0.store() {
                 families.extend(totals::families(&store).await);
             }
@@ -92,26 +92,27 @@ impl MetricSource for Metrics {
     }
 }
 
-fn add(sum: [u64; 3], of: [u64; 3]) -> [u64; 3] {
-    [sum[0] + of[0], sum[1] + of[1], sum[2] + of[2]]
+fn add(sum: [u64; 3], other: [u64; 3]) -> [u64; 3] {
+    [sum[0] + other[0], sum[1] + other[1], sum[2] + other[2]]
 }
 
 /// Counts this worker's channels, consumers and unacknowledged deliveries.
-fn held_here() -> [u64; 3] {
+fn counts_on_worker() -> [u64; 3] {
     let pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
-    let look = |client: &mut Client| {
-        let held: usize = client
+    let count_client = |client: &mut Client| {
+        let unacked: usize = client
             .readers
             .values()
-            .map(|reader| reader.of_queue.open_count())
+            .map(|reader| reader.queue_reader.unacked_count())
             .sum();
         let consumers: usize = client
             .channels
             .values()
             .map(|channel| channel.consumers.len())
             .sum();
-        [client.channels.len(), consumers, held].map(|count| count as u64)
+        [client.channels.len(), consumers, unacked].map(|count| count as u64)
     };
-    let of_pair = |pair: &front_common::Pair<_>| pair.connection.with_client(look).unwrap_or_default();
-    pairs.iter().map(of_pair).fold([0; 3], add)
+    let count_connection =
+        |pair: &front_common::Pair<_>| pair.connection.with_client(count_client).unwrap_or_default();
+    pairs.iter().map(count_connection).fold([0; 3], add)
 }

@@ -1,7 +1,7 @@
 //! Metrics, `/amqpz`, and connection descriptions for the administration service.
 
 mod amqpz;
-mod census;
+mod connections;
 pub(crate) mod metrics;
 pub(crate) mod totals;
 

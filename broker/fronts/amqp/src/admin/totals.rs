@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use mainstem_monitoring::metrics::Family;
 use mainstem_queues::{Backend, Counts, name_of};
-use mainstem_streams::{Place, StreamRef};
+use mainstem_streams::{LeaderLocation, StreamRef};
 
 /// Subject filter that selects the streams of queues.
 const SUBJECTS: &str = "$QUEUE.>";
@@ -13,12 +13,12 @@ const SUBJECTS: &str = "$QUEUE.>";
 const MAX_QUEUES: usize = 10_000;
 /// Maximum number of queues with their own time series, fullest first.
 const MAX_LABELED: usize = 1_000;
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
 #[derive(Default)]
 struct Totals {
     queues: u64,
-    left_out: u64,
+    omitted: u64,
     counts: Counts,
     /// Excludes stream queues, which keep consumed messages and so have no backlog.
     by_queue: Vec<(StreamRef, Counts)>,
@@ -41,7 +41,7 @@ pub(crate) async fn families(store: &Backend) -> Vec<Family> {
         gauge(
             "mainstem_queue_left_out",
             "Queues led by this node that are omitted from the totals because there are too many.",
-            totals.left_out,
+            totals.omitted,
         ),
         gauge(
             "mainstem_queue_ready_messages",
@@ -51,7 +51,7 @@ pub(crate) async fn families(store: &Backend) -> Vec<Family> {
         gauge(
             "mainstem_queue_unacknowledged_messages",
             "Queue messages delivered but not acknowledged.",
-            totals.counts.held,
+            totals.counts.unacked,
         ),
         gauge(
             "mainstem_queue_redelivered_messages",
@@ -76,12 +76,12 @@ fn per_queue(mut queues: Vec<(StreamRef, Counts)>) -> [Family; 3] {
     );
     let mut consumers = Family::gauge("mainstem_queue_attached_consumers", "Consumers of a queue.");
     // A stable sort, so that ties select the same queues in every scrape.
-    queues.sort_by_key(|(_, counts)| Reverse(counts.ready + counts.held));
+    queues.sort_by_key(|(_, counts)| Reverse(counts.ready + counts.unacked));
     for (stream, counts) in queues.iter().take(MAX_LABELED) {
         let name = name_of(stream);
         let labels: [(&str, &str); 2] = [("account", stream.account()), ("queue", &name)];
         ready.add(&labels, counts.ready);
-        inflight.add(&labels, counts.held);
+        inflight.add(&labels, counts.unacked);
         consumers.add(&labels, counts.readers);
     }
     [ready, inflight, consumers]
@@ -92,7 +92,9 @@ async fn totals(store: &Backend) -> Totals {
     for account in store.streams.accounts() {
         let mut offset = 0;
         loop {
-            let names = store.streams.stream_names(&account, Some(SUBJECTS), offset, PAGE);
+            let names = store
+                .streams
+                .stream_names(&account, Some(SUBJECTS), offset, PAGE_SIZE);
             if names.items.is_empty() {
                 break;
             }
@@ -101,15 +103,15 @@ async fn totals(store: &Backend) -> Totals {
                 let Ok(stream) = store.streams.find(&account, name) else {
                     continue;
                 };
-                if store.streams.place_of(&stream) != Place::Here {
+                if store.streams.leader_location(&stream) != LeaderLocation::Local {
                     continue;
                 }
                 totals.queues += 1;
                 if totals.queues > MAX_QUEUES as u64 {
-                    totals.left_out += 1;
-                } else if let Ok(counts) = store.queues.counts_here(&stream).await {
+                    totals.omitted += 1;
+                } else if let Ok(counts) = store.queues.local_counts(&stream).await {
                     totals.counts.add(counts);
-                    if !store.queues.is_log(&stream) {
+                    if !store.queues.is_stream_queue(&stream) {
                         totals.by_queue.push((stream, counts));
                     }
                 }

@@ -9,14 +9,14 @@ use mainstem_streams::Streams;
 use wire_amqp::{ConnectionBlocked, ConnectionUnblocked};
 
 use crate::connection::dispatch::with_streams;
-use crate::connection::{Connection, WithClient, say};
+use crate::connection::{Connection, WithClient, send_method};
 use crate::error::Refusal;
 use crate::publish::route;
 use crate::publish::{self, Content};
-use crate::session::queue::task;
+use crate::session::queue::run_task;
 
 /// Interval between checks of the disk's state.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Publishes a message, first waiting for disk space if necessary.
 pub(crate) fn publish(
@@ -28,10 +28,10 @@ pub(crate) fn publish(
     if !with_streams(connection, Streams::is_disk_full).unwrap_or_default() {
         return route::publish(connection, conn, number, content);
     }
-    let hears_blocked = connection.with_client(|client| client.hears_blocked);
-    let hears_blocked = hears_blocked.unwrap_or_default();
-    if hears_blocked {
-        say(
+    let supports_blocked = connection.with_client(|client| client.supports_blocked);
+    let supports_blocked = supports_blocked.unwrap_or_default();
+    if supports_blocked {
+        send_method(
             connection,
             conn,
             0,
@@ -49,17 +49,17 @@ pub(crate) fn publish(
                 .map(|store| store.streams.is_disk_full())
         };
         while is_full().unwrap_or_default() {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     };
-    task(
+    run_task(
         connection,
         (number, publish::METHOD),
         work,
         move |connection, conn, ()| {
-            if hears_blocked {
-                say(connection, conn, 0, ConnectionUnblocked {});
+            if supports_blocked {
+                send_method(connection, conn, 0, ConnectionUnblocked {});
             }
             route::publish(connection, conn, number, content)
         },

@@ -14,14 +14,14 @@ use wire_amqp::{
 };
 
 use crate::connection::handshake;
-use crate::connection::{Connection, say};
+use crate::connection::{Connection, send_method};
 use crate::consume::deliver;
 use crate::error::{CloseReason, Refusal};
 use crate::session::channel;
 use crate::session::client::{Client, Tuned};
 
 /// Maximum frame size until the connection is tuned.
-const HELLO_BYTES: usize = 64 << 10;
+const MAX_HANDSHAKE_FRAME_BYTES: usize = 64 << 10;
 
 /// Protocol state of one connection.
 pub struct Session {
@@ -38,8 +38,8 @@ pub struct Session {
     pub(crate) heartbeat: Option<Duration>,
     pub(crate) last_inbound: Instant,
     /// Time of the next liveness check. The timer also fires earlier for other deadlines.
-    pub(crate) next_look: Instant,
-    pub(crate) next_beat: Option<Instant>,
+    pub(crate) next_check: Instant,
+    pub(crate) next_heartbeat: Option<Instant>,
 }
 
 /// The handshake phase, named after the input expected next.
@@ -54,7 +54,7 @@ pub(crate) enum Phase {
 }
 
 pub(crate) type Step = front_common::Step<Session>;
-pub(crate) type Then = front_common::Then<Session>;
+pub(crate) type Continuation = front_common::Continuation<Session>;
 
 impl Default for Session {
     fn default() -> Self {
@@ -64,11 +64,11 @@ impl Default for Session {
             software: Default::default(),
             client: None,
             step: None,
-            max_frame_bytes: HELLO_BYTES,
+            max_frame_bytes: MAX_HANDSHAKE_FRAME_BYTES,
             heartbeat: None,
             last_inbound: Instant::now(),
-            next_look: Instant::now(),
-            next_beat: None,
+            next_check: Instant::now(),
+            next_heartbeat: None,
         }
     }
 }
@@ -88,25 +88,25 @@ pub(crate) fn process(
     conn: &Rc<Conn>,
     data: &[u8],
 ) -> Result<Progress, CloseReason> {
-    let result = frames(connection, conn, data);
-    connection.local.own.batch.borrow_mut().send();
-    channel::confirm(connection, conn);
+    let result = handle_frames(connection, conn, data);
+    connection.local.state.batch.borrow_mut().send();
+    channel::flush_confirms(connection, conn);
     connection.session.borrow_mut().last_inbound = Instant::now();
     result
 }
 
-fn frames(connection: &Connection, conn: &Rc<Conn>, data: &[u8]) -> Result<Progress, CloseReason> {
+fn handle_frames(connection: &Connection, conn: &Rc<Conn>, data: &[u8]) -> Result<Progress, CloseReason> {
     let (mut used, mut needs) = (0, 0);
     while used < data.len() && !conn.is_closed() && !connection.is_closing() {
-        let (is_begun, is_busy, max_frame_bytes) = {
+        let (has_protocol_header, is_busy, max_frame_bytes) = {
             let session = connection.session.borrow();
-            let is_begun = !matches!(session.phase, Phase::Header);
-            (is_begun, session.is_busy(), session.max_frame_bytes)
+            let has_protocol_header = !matches!(session.phase, Phase::Header);
+            (has_protocol_header, session.is_busy(), session.max_frame_bytes)
         };
         if is_busy {
             break;
         }
-        if !is_begun {
+        if !has_protocol_header {
             match greeting(&data[used..]) {
                 Greeting::Amqp => {
                     used += PROTOCOL_HEADER.len();
@@ -127,26 +127,26 @@ fn frames(connection: &Connection, conn: &Rc<Conn>, data: &[u8]) -> Result<Progr
             }
             Parsed::Frame(frame, len) => {
                 used += len;
-                one(connection, conn, &frame)?;
+                handle_frame(connection, conn, &frame)?;
             }
         }
     }
     Ok(Progress { used, needs })
 }
 
-fn one(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<(), CloseReason> {
+fn handle_frame(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<(), CloseReason> {
     if frame.kind == FrameKind::HeartBeat {
         return Ok(());
     }
     if frame.channel != 0 {
         if connection.session.borrow().client.is_none() {
-            let why = "the connection is not open yet";
-            return Err(CloseReason::told(ReplyCode::CHANNEL_ERROR, why));
+            let reason = "the connection is not open yet";
+            return Err(CloseReason::exception(ReplyCode::CHANNEL_ERROR, reason));
         }
-        return channel::frame(connection, conn, frame);
+        return channel::handle_frame(connection, conn, frame);
     }
     let Part::Method(method) = Expected::Method.read(frame)? else {
-        return Err(CloseReason::told(
+        return Err(CloseReason::exception(
             ReplyCode::UNEXPECTED_FRAME,
             "content frames are not allowed on channel 0",
         ));
@@ -155,10 +155,10 @@ fn one(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<()
     let phase = std::mem::replace(&mut connection.session.borrow_mut().phase, Phase::Running);
     match (phase, method) {
         (_, Method::ConnectionClose(ConnectionClose { .. })) => {
-            for reader in consumers::closable(connection) {
+            for reader in consumers::closable_readers(connection) {
                 deliver::end(connection, conn, reader);
             }
-            say(connection, conn, 0, ConnectionCloseOk {});
+            send_method(connection, conn, 0, ConnectionCloseOk {});
             connection.close(CloseReason::Closed);
             Ok(())
         }
@@ -174,7 +174,7 @@ fn one(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<()
         }
         (_, method) => {
             let text = format!("unexpected method {}", method.name());
-            Err(Refusal::new(ReplyCode::COMMAND_INVALID, text).of(id))
+            Err(Refusal::new(ReplyCode::COMMAND_INVALID, text).close_connection(id))
         }
     }
 }
@@ -186,35 +186,35 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
         cx,
         |session| &mut session.step,
         || {
-            connection.local.own.batch.borrow_mut().send();
-            channel::confirm(connection, conn);
+            connection.local.state.batch.borrow_mut().send();
+            channel::flush_confirms(connection, conn);
         },
     )
 }
 
 /// Runs `work` on the store's runtime while the connection is paused, then calls `then` with the result, or `None` if the task
 /// failed.
-pub(crate) fn step<T: Send + 'static>(
+pub(crate) fn run_step<T: Send + 'static>(
     connection: &Connection,
     work: impl Future<Output = T> + Send + 'static,
     then: impl FnOnce(&Connection, &Rc<Conn>, Option<T>) -> Result<(), CloseReason> + 'static,
 ) -> Result<(), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     // Submit pending publishes first, since `work` may expect to see them.
-    connection.local.own.batch.borrow_mut().send();
-    let doing = store.runtime.spawn(work);
+    connection.local.state.batch.borrow_mut().send();
+    let task = store.runtime.spawn(work);
     connection.session.borrow_mut().step = Some(Step::new(async move {
-        let done = doing.await.ok();
-        let then: Then = Box::new(move |connection, conn| then(connection, conn, done));
+        let result = task.await.ok();
+        let then: Continuation = Box::new(move |connection, conn| then(connection, conn, result));
         then
     }));
     Ok(())
 }
 
 /// Calls `access` with the stream service, if it is available.
-pub(crate) fn with_streams<R>(connection: &Connection, look: impl FnOnce(&Streams) -> R) -> Option<R> {
+pub(crate) fn with_streams<R>(connection: &Connection, access: impl FnOnce(&Streams) -> R) -> Option<R> {
     let store = connection.local.front.store()?;
-    Some(look(&store.streams))
+    Some(access(&store.streams))
 }
 
 /// Sends the final output: the supported protocol header, or `connection.close`.
@@ -224,14 +224,14 @@ pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseR
             let worker = &connection.local.worker;
             worker.enqueue(conn, |out| out.extend_from_slice(PROTOCOL_HEADER));
         }
-        CloseReason::Told(told) => {
+        CloseReason::Exception(error) => {
             let close = ConnectionClose {
-                reply_code: told.refusal.code as u16,
-                reply_text: &told.refusal.to_string(),
-                class_id: told.method.class,
-                method_id: told.method.method,
+                reply_code: error.refusal.code as u16,
+                reply_text: &error.refusal.to_string(),
+                class_id: error.method.class,
+                method_id: error.method.method,
             };
-            say(connection, conn, 0, close);
+            send_method(connection, conn, 0, close);
         }
         _ => {}
     }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use front_common::census::shorten;
+use front_common::connection_registry::truncate_name;
 use front_queues::count;
 use mainstem_core::Conn;
 use wire_amqp::{
@@ -14,7 +14,7 @@ use wire_amqp::{
 use crate::connection::dispatch::Phase;
 use crate::connection::heartbeat;
 use crate::connection::sasl::{self, Login};
-use crate::connection::{Connection, WithClient, say};
+use crate::connection::{Connection, WithClient, send_method};
 use crate::error::{CloseReason, Refusal};
 use crate::session::client::{Client, Tuned};
 
@@ -61,13 +61,13 @@ pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) {
         version_major: 0,
         version_minor: 9,
         server_properties: Table::build(&mut properties, fields),
-        mechanisms: match sasl::takes_certificates(connection) {
+        mechanisms: match sasl::maps_certificates(connection) {
             true => b"EXTERNAL PLAIN AMQPLAIN",
             false => b"PLAIN AMQPLAIN",
         },
         locales: b"en_US",
     };
-    say(connection, conn, 0, start);
+    send_method(connection, conn, 0, start);
     connection.session.borrow_mut().phase = Phase::StartOk;
 }
 
@@ -79,43 +79,43 @@ pub(crate) fn start_ok(
 ) -> Result<(), CloseReason> {
     let property = |name: &str| -> Box<str> {
         let value = start.client_properties.get(name).unwrap_or(Value::Void);
-        shorten(value.text().unwrap_or_default()).into()
+        truncate_name(value.text().unwrap_or_default()).into()
     };
     let [name, software @ ..] = ["connection_name", "product", "version"].map(property);
     connection.session.borrow_mut().name = name;
     connection.session.borrow_mut().software = software;
     let capabilities = start.client_properties.get("capabilities");
-    let can = |name: &str| match capabilities {
+    let has_capability = |name: &str| match capabilities {
         Some(Value::Table(table)) => table.get(name) == Some(Value::Bool(true)),
         _ => false,
     };
-    let hears_refusal = can("authentication_failure_close");
-    let hears_cancel = can("consumer_cancel_notify");
-    let hears_blocked = can("connection.blocked");
+    let supports_auth_failure_close = has_capability("authentication_failure_close");
+    let supports_cancel = has_capability("consumer_cancel_notify");
+    let supports_blocked = has_capability("connection.blocked");
     let mechanism: Box<str> = start.mechanism.into();
     let refused = move |connection: &Connection| {
         count(&connection.local.front.counts.refused);
-        if !hears_refusal {
+        if !supports_auth_failure_close {
             return CloseReason::Refused;
         }
         let text = format!(
             "Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."
         );
-        CloseReason::told(ReplyCode::ACCESS_REFUSED, text)
+        CloseReason::exception(ReplyCode::ACCESS_REFUSED, text)
     };
-    let shown = Login::parse(start.mechanism, start.response).map_err(|refusal| {
-        refusal.of(MethodId {
+    let login = Login::parse(start.mechanism, start.response).map_err(|refusal| {
+        refusal.close_connection(MethodId {
             class: 10,
             method: 11,
         })
     })?;
-    sasl::check(connection, conn, &shown, move |connection, conn, principal| {
+    sasl::authenticate(connection, conn, &login, move |connection, conn, principal| {
         let principal = principal.ok_or_else(|| refused(connection))?;
         let config = connection.local.front.config.load();
         let tuned = Tuned {
             principal,
-            hears_cancel,
-            hears_blocked,
+            supports_cancel,
+            supports_blocked,
             max_channels: config.max_channels,
             max_frame_bytes: config.max_frame_bytes,
             heartbeat: None,
@@ -125,7 +125,7 @@ pub(crate) fn start_ok(
             frame_max: config.max_frame_bytes as u32,
             heartbeat: config.heartbeat_s,
         };
-        say(connection, conn, 0, tune);
+        send_method(connection, conn, 0, tune);
         connection.session.borrow_mut().phase = Phase::TuneOk(Box::new(tuned));
         Ok(())
     })
@@ -137,33 +137,33 @@ pub(crate) fn tune_ok(
     mut tuned: Tuned,
     tune: ConnectionTuneOk,
 ) -> Result<(), CloseReason> {
-    let agree = |what, least, most: u32, wanted: u32| {
-        let (is, bound, value) = match wanted {
-            0 => ("higher", "maximum", most),
-            wanted if wanted < least => ("lower", "minimum", least),
-            wanted if wanted > most => ("higher", "maximum", most),
-            wanted => return Ok(wanted),
+    let negotiate = |parameter, min, max: u32, requested: u32| {
+        let (comparison, bound, value) = match requested {
+            0 => ("higher", "maximum", max),
+            requested if requested < min => ("lower", "minimum", min),
+            requested if requested > max => ("higher", "maximum", max),
+            requested => return Ok(requested),
         };
-        let no_limit = if wanted == 0 { " (no limit)" } else { "" };
+        let no_limit = if requested == 0 { " (no limit)" } else { "" };
         let text = format!(
-            "negotiated {what} = {wanted}{no_limit} is {is} than the {bound} allowed value ({value})"
+            "negotiated {parameter} = {requested}{no_limit} is {comparison} than the {bound} allowed value ({value})"
         );
-        Err(Refusal::new(ReplyCode::NOT_ALLOWED, text).of(TUNE_OK))
+        Err(Refusal::new(ReplyCode::NOT_ALLOWED, text).close_connection(TUNE_OK))
     };
-    let most = tuned.max_frame_bytes as u32;
-    tuned.max_frame_bytes = agree("frame_max", MIN_FRAME_BYTES, most, tune.frame_max)? as usize;
-    let most = tuned.max_channels.into();
-    tuned.max_channels = agree("channel_max", 1, most, tune.channel_max.into())? as u16;
+    let max = tuned.max_frame_bytes as u32;
+    tuned.max_frame_bytes = negotiate("frame_max", MIN_FRAME_BYTES, max, tune.frame_max)? as usize;
+    let max = tuned.max_channels.into();
+    tuned.max_channels = negotiate("channel_max", 1, max, tune.channel_max.into())? as u16;
     tuned.heartbeat = (tune.heartbeat > 0).then(|| Duration::from_secs(tune.heartbeat.into()));
     let now = Instant::now();
     {
         let mut session = connection.session.borrow_mut();
         session.max_frame_bytes = tuned.max_frame_bytes;
         session.heartbeat = tuned.heartbeat;
-        session.next_beat = tuned.heartbeat.map(|heartbeat| now + heartbeat / 2);
+        session.next_heartbeat = tuned.heartbeat.map(|heartbeat| now + heartbeat / 2);
         session.phase = Phase::Open(Box::new(tuned));
     }
-    heartbeat::look(connection, conn, now);
+    heartbeat::check_liveness(connection, conn, now);
     Ok(())
 }
 
@@ -176,7 +176,7 @@ pub(crate) fn open(
 ) -> Result<(), CloseReason> {
     let vhost = open.virtual_host;
     let front = &connection.local.front;
-    let refuse = |text: String| Refusal::new(ReplyCode::NOT_ALLOWED, text).of(OPEN);
+    let refuse = |text: String| Refusal::new(ReplyCode::NOT_ALLOWED, text).close_connection(OPEN);
     let account = if vhost == "/" {
         &tuned.principal.account().name
     } else {
@@ -202,14 +202,14 @@ pub(crate) fn open(
             },
         )
     })?;
-    let principal = connection.facts.connect(principal).map_err(|_| {
+    let principal = connection.info.connect(principal).map_err(|_| {
         refuse(format!(
             "access to vhost '{vhost}' refused: connection limit is reached"
         ))
     })?;
     connection.local.worker.set_principal(conn, &principal);
     connection.session.borrow_mut().client = Some(Box::new(Client::new(principal, &tuned, vhost)));
-    say(connection, conn, 0, ConnectionOpenOk { known_hosts: "" });
+    send_method(connection, conn, 0, ConnectionOpenOk { known_hosts: "" });
     tracing::debug!("{} - connected", connection.label(conn));
     Ok(())
 }
@@ -222,18 +222,18 @@ pub(crate) fn update_secret(
 ) -> Result<(), CloseReason> {
     let user = connection.with_client(|client| client.principal.user().map(str::to_owned));
     let user = user.flatten();
-    let shown = Login::renewed(user.as_deref().unwrap_or_default(), update.new_secret);
-    sasl::check(connection, conn, &shown, move |connection, conn, principal| {
+    let login = Login::with_new_secret(user.as_deref().unwrap_or_default(), update.new_secret);
+    sasl::authenticate(connection, conn, &login, move |connection, conn, principal| {
         let is_same = principal.is_some_and(|principal| principal.user() == user.as_deref());
         if !is_same {
             let method = MethodId {
                 class: 10,
                 method: 70,
             };
-            let why = "New secret was refused by one of the backends";
-            return Err(Refusal::new(ReplyCode::NOT_ALLOWED, why).of(method));
+            let text = "New secret was refused by one of the backends";
+            return Err(Refusal::new(ReplyCode::NOT_ALLOWED, text).close_connection(method));
         }
-        say(connection, conn, 0, ConnectionUpdateSecretOk {});
+        send_method(connection, conn, 0, ConnectionUpdateSecretOk {});
         Ok(())
     })
 }

@@ -13,9 +13,9 @@ use crate::consume::{get, qos};
 use crate::error::CloseReason;
 
 /// Interval between checks of a client that has disabled heartbeats.
-const SELDOM: Duration = Duration::from_secs(300);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// Minimum interval between checks during the handshake, which a password verification can prolong.
-const SOON: Duration = Duration::from_secs(1);
+const HANDSHAKE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Handles a timer expiry. Timers carry no type, so this checks each of the connection's deadlines.
 pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
@@ -28,20 +28,20 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
         {
             return connection.close(CloseReason::WriteDeadline);
         }
-        connection.watch_write(conn.id());
+        connection.schedule_write_check(conn.id());
     }
-    let next_look = connection.session.borrow().next_look;
-    if now >= next_look {
-        look(connection, conn, now);
+    let next_check = connection.session.borrow().next_check;
+    if now >= next_check {
+        check_liveness(connection, conn, now);
     }
     qos::resize_consumers(connection);
     consumers::pump(connection, conn);
-    get::ask_again(connection);
+    get::retry_if_due(connection);
 }
 
 /// Enforces the handshake and heartbeat timeouts, sends a heartbeat if one is due, and schedules the next check.
-pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
-    let (is_open, is_waiting, heartbeat, last_inbound, next_beat) = {
+pub(crate) fn check_liveness(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
+    let (is_open, is_waiting, heartbeat, last_inbound, next_heartbeat) = {
         let session = connection.session.borrow();
         // The client's heartbeats are not read while the session is paused.
         let is_waiting = session.is_busy();
@@ -52,34 +52,34 @@ pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
             is_waiting,
             session.heartbeat,
             last_inbound,
-            session.next_beat,
+            session.next_heartbeat,
         )
     };
-    let mut next = now + SELDOM;
+    let mut next = now + IDLE_CHECK_INTERVAL;
     if !is_open {
         let limit = connection.local.front.config.load().connect_timeout_ms;
-        let deadline = connection.facts.start + Duration::from_millis(limit);
+        let deadline = connection.info.start + Duration::from_millis(limit);
         if now >= deadline && !is_waiting {
             // Close without sending anything, as RabbitMQ does.
             return connection.close(CloseReason::Refused);
         }
-        next = deadline.max(now + SOON);
+        next = deadline.max(now + HANDSHAKE_CHECK_INTERVAL);
     }
     if let Some(heartbeat) = heartbeat {
-        let until = last_inbound + 2 * heartbeat;
-        if now >= until {
-            let why = "missed heartbeats from client";
-            return connection.close(CloseReason::told(ReplyCode::CONNECTION_FORCED, why));
+        let expires_at = last_inbound + 2 * heartbeat;
+        if now >= expires_at {
+            let text = "missed heartbeats from client";
+            return connection.close(CloseReason::exception(ReplyCode::CONNECTION_FORCED, text));
         }
-        let mut beat = next_beat.unwrap_or(now);
-        if now >= beat {
+        let mut send_at = next_heartbeat.unwrap_or(now);
+        if now >= send_at {
             let worker = &connection.local.worker;
             worker.enqueue(conn, |out| out.extend_from_slice(HEART_BEAT));
-            beat = now + heartbeat / 2;
-            connection.session.borrow_mut().next_beat = Some(beat);
+            send_at = now + heartbeat / 2;
+            connection.session.borrow_mut().next_heartbeat = Some(send_at);
         }
-        next = next.min(until).min(beat);
+        next = next.min(expires_at).min(send_at);
     }
-    connection.session.borrow_mut().next_look = next;
+    connection.session.borrow_mut().next_check = next;
     connection.local.timers.schedule(next, conn.id());
 }

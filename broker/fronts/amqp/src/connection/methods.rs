@@ -6,7 +6,7 @@ use mainstem_core::Conn;
 use mainstem_streams::AckKind;
 use wire_amqp::{AccessRequestOk, ConfirmSelectOk, Method, ReplyCode};
 
-use crate::connection::{Connection, WithClient, say};
+use crate::connection::{Connection, WithClient, send_method};
 use crate::consume;
 use crate::consume::{acks, get};
 use crate::error::Refusal;
@@ -15,19 +15,24 @@ use crate::publish::confirms::Confirms;
 use crate::session::channel::{self, Mode};
 use crate::session::{exchanges, queue, transactions};
 
-pub(crate) fn method(
+pub(crate) fn handle_method(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
     method: &Method<'_>,
 ) -> Result<(), Refusal> {
     let id = method.id();
-    let answer = |ack, kind: &AckKind| acks::answer(connection, conn, number, ack, kind);
+    let settle = |ack, kind: &AckKind| acks::settle(connection, conn, number, ack, kind);
     match method {
         Method::BasicPublish(publish) => publish::begin(connection, number, publish),
-        Method::BasicAck(ack) => answer((ack.delivery_tag, ack.multiple), &AckKind::Ack),
-        Method::BasicNack(nack) => answer((nack.delivery_tag, nack.multiple), &acks::kind(nack.requeue)),
-        Method::BasicReject(reject) => answer((reject.delivery_tag, false), &acks::kind(reject.requeue)),
+        Method::BasicAck(ack) => settle((ack.delivery_tag, ack.multiple), &AckKind::Ack),
+        Method::BasicNack(nack) => settle(
+            (nack.delivery_tag, nack.multiple),
+            &acks::negative_ack(nack.requeue),
+        ),
+        Method::BasicReject(reject) => {
+            settle((reject.delivery_tag, false), &acks::negative_ack(reject.requeue))
+        }
         Method::BasicRecover(recover) => acks::recover(connection, conn, number, (recover.requeue, true)),
         Method::BasicRecoverAsync(recover) => {
             acks::recover(connection, conn, number, (recover.requeue, false))
@@ -58,7 +63,7 @@ pub(crate) fn method(
             "second 'channel.open' seen",
         )),
         Method::AccessRequest(_) => {
-            say(connection, conn, number, AccessRequestOk { ticket: 1 });
+            send_method(connection, conn, number, AccessRequestOk { ticket: 1 });
             Ok(())
         }
         Method::QueueBind(bind) => exchanges::bind_queue(connection, conn, number, bind, id),
@@ -93,7 +98,7 @@ fn confirm_select(
     });
     refused.flatten().map_or(Ok(()), Err)?;
     if !no_wait {
-        say(connection, conn, number, ConfirmSelectOk {});
+        send_method(connection, conn, number, ConfirmSelectOk {});
     }
     Ok(())
 }

@@ -19,15 +19,15 @@ use bytes::Bytes;
 use front_common::{Close, Progress};
 use front_queues::consumers::{self, Maintenance};
 use front_queues::count;
-use mainstem_core::{Conn, Encoder, Picked, Run};
+use mainstem_core::{Conn, Encoder, Run, RunSelection};
 use mainstem_streams::{FrontId, PublishBatch};
 use wire_amqp::{Method, encode};
 
 use crate::connection::dispatch::Session;
-use crate::consume::encoder::{self, Id};
+use crate::consume::encoder::{self, SubscriptionId};
 use crate::error::CloseReason;
 use crate::front::Front;
-use crate::publish::header_cache::{Read, Written};
+use crate::publish::header_cache::{DecodeCache, EncodeCache};
 use crate::publish::replies;
 use crate::session::channel::Channel;
 use crate::session::client::Client;
@@ -37,19 +37,19 @@ pub(crate) type Connection = front_common::Connection<Session>;
 pub type Local = front_common::Local<Session>;
 
 /// AMQP-specific state of one worker.
-pub struct Own {
+pub struct WorkerState {
     /// Stream publishes from this worker's connections, submitted at the end of each read.
     pub(crate) batch: RefCell<PublishBatch>,
     pub(crate) consumers: Maintenance,
     /// Caches of the most recent header conversions, for publishes and for deliveries.
-    pub(crate) written: RefCell<Written>,
-    pub(crate) read: RefCell<Read>,
+    pub(crate) written: RefCell<EncodeCache>,
+    pub(crate) read: RefCell<DecodeCache>,
 }
 
-impl Default for Own {
+impl Default for WorkerState {
     fn default() -> Self {
         Self {
-            batch: RefCell::new(PublishBatch::of(FrontId::AMQP)),
+            batch: RefCell::new(PublishBatch::for_front(FrontId::AMQP)),
             consumers: Maintenance::default(),
             written: RefCell::default(),
             read: RefCell::default(),
@@ -61,17 +61,22 @@ impl Default for Own {
 pub(crate) trait WithClient {
     /// Calls `access` with the client, if the connection is open. The session is borrowed meanwhile, so `access` must not
     /// trigger deliveries.
-    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R>;
+    fn with_client<R>(&self, access: impl FnOnce(&mut Client) -> R) -> Option<R>;
 }
 
 impl WithClient for Connection {
-    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R> {
-        self.session.borrow_mut().client.as_deref_mut().map(look)
+    fn with_client<R>(&self, access: impl FnOnce(&mut Client) -> R) -> Option<R> {
+        self.session.borrow_mut().client.as_deref_mut().map(access)
     }
 }
 
 /// Sends a method to the client.
-pub(crate) fn say<'a>(connection: &Connection, conn: &Rc<Conn>, channel: u16, method: impl Into<Method<'a>>) {
+pub(crate) fn send_method<'a>(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    channel: u16,
+    method: impl Into<Method<'a>>,
+) {
     let worker = &connection.local.worker;
     worker.enqueue(conn, |out| encode::method(out, channel, method));
 }
@@ -80,7 +85,7 @@ impl front_common::Session for Session {
     type Front = Front;
     type Close = CloseReason;
     type Greeting = ();
-    type Own = Own;
+    type WorkerState = WorkerState;
 
     fn new(_front: &Arc<Front>, _greeting: Option<()>) -> Self {
         Self::default()
@@ -112,12 +117,12 @@ impl front_common::Session for Session {
             );
             return connection.close(CloseReason::Refused);
         }
-        conn.set_picks(true);
+        conn.set_selects(true);
         let timeout = Duration::from_millis(config.connect_timeout_ms);
         connection
             .local
             .timers
-            .schedule(connection.facts.start + timeout, conn.id());
+            .schedule(connection.info.start + timeout, conn.id());
     }
 
     #[inline]
@@ -145,14 +150,14 @@ impl front_common::Session for Session {
     }
 
     fn sent(connection: &Connection, _slices: &[IoSlice<'_>], _count: usize) {
-        consumers::sent(connection);
+        consumers::on_sent(connection);
     }
 
     fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
         heartbeat::on_timer(connection, conn);
     }
 
-    fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+    fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         dispatch::farewell(connection, conn, reason);
     }
 
@@ -162,9 +167,9 @@ impl front_common::Session for Session {
             count(&counts.slow_consumers);
             tracing::info!("{} - slow consumer: {}", connection.label(conn), reason.name());
         }
-        if let CloseReason::Told(told) = reason {
+        if let CloseReason::Exception(error) = reason {
             count(&counts.errors);
-            tracing::info!("{} - connection error: {}", connection.label(conn), told.refusal);
+            tracing::info!("{} - connection error: {}", connection.label(conn), error.refusal);
         }
         tracing::debug!(
             "{} - connection closed: {}",
@@ -173,19 +178,27 @@ impl front_common::Session for Session {
         );
         let client = connection.session.borrow_mut().client.take();
         if let Some(mut client) = client {
-            teardown::leave(connection, conn, &mut client);
+            teardown::release_client(connection, conn, &mut client);
         }
     }
 
-    fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], _own: bool, out: &mut Vec<u8>) -> Picked {
-        match Id::read(id) {
-            Some(Id::Queue(number)) => consumers::arrive(connection, run, number, out),
-            Some(Id::Replies(channel)) => replies::arrive(connection, run, channel, out),
-            Some(Id::Confirmations) => {
-                consumers::confirmed(connection, run);
-                Picked::Written(0)
+    fn pick(
+        connection: &Connection,
+        run: &Run<'_>,
+        id: &[u8],
+        _own: bool,
+        out: &mut Vec<u8>,
+    ) -> RunSelection {
+        match SubscriptionId::decode(id) {
+            Some(SubscriptionId::Queue(number)) => consumers::on_inbox_run(connection, run, number, out),
+            Some(SubscriptionId::Replies(channel)) => replies::on_replies(connection, run, channel, out),
+            Some(SubscriptionId::Confirmations) => {
+                consumers::on_confirmation(connection, run);
+                RunSelection::Written(0)
             }
-            Some(Id::Owner | Id::Sole(_)) | None => Picked::Written(0),
+            Some(SubscriptionId::Owner | SubscriptionId::ExclusiveConsumer(_)) | None => {
+                RunSelection::Written(0)
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use mainstem_core::auth::{self, AuthError, Certificate, Credentials, Principal};
 use wire_amqp::{ReplyCode, Table};
 
 use crate::connection::Connection;
-use crate::connection::dispatch::{Session, Step, Then};
+use crate::connection::dispatch::{Continuation, Session, Step};
 use crate::error::{CloseReason, Refusal};
 
 /// The credentials that a client presents.
@@ -22,7 +22,7 @@ pub(crate) struct Login {
 impl Login {
     pub(crate) fn parse(mechanism: &str, response: &[u8]) -> Result<Self, Refusal> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let bad = |what| Refusal::new(ReplyCode::SYNTAX_ERROR, what);
+        let bad = |reason| Refusal::new(ReplyCode::SYNTAX_ERROR, reason);
         let (user, password) = match mechanism {
             "PLAIN" => {
                 let mut parts = response.split(|&byte| byte == 0);
@@ -41,8 +41,8 @@ impl Login {
             }
             "EXTERNAL" => (String::new(), String::new()),
             mechanism => {
-                let what = format!("unknown authentication mechanism '{mechanism}'");
-                return Err(bad(&what));
+                let reason = format!("unknown authentication mechanism '{mechanism}'");
+                return Err(bad(&reason));
             }
         };
         Ok(Self {
@@ -53,7 +53,7 @@ impl Login {
     }
 
     /// Credentials for `connection.update-secret`: the same user with a new secret.
-    pub(crate) fn renewed(user: &str, secret: &[u8]) -> Self {
+    pub(crate) fn with_new_secret(user: &str, secret: &[u8]) -> Self {
         Self {
             user: user.to_owned(),
             password: String::from_utf8_lossy(secret).into_owned(),
@@ -63,38 +63,40 @@ impl Login {
 }
 
 /// Whether the listener maps client certificates to users.
-pub(crate) fn takes_certificates(connection: &Connection) -> bool {
+pub(crate) fn maps_certificates(connection: &Connection) -> bool {
     let config = connection.local.front.config.load();
-    Session::endpoint(&config, &connection.facts).maps_certificates()
+    Session::endpoint(&config, &connection.info).maps_certificates()
 }
 
 /// Authenticates the client, then calls `then` with its principal, or `None` if authentication failed.
-pub(crate) fn check(
+pub(crate) fn authenticate(
     connection: &Connection,
     conn: &Rc<Conn>,
     login: &Login,
     then: impl FnOnce(&Connection, &Rc<Conn>, Option<Principal>) -> Result<(), CloseReason> + 'static,
 ) -> Result<(), CloseReason> {
     let (front, config) = (&connection.local.front, connection.local.front.config.load());
-    let mut shown = Credentials::password(&login.user, &login.password);
+    let mut credentials = Credentials::password(&login.user, &login.password);
     if login.is_external {
-        shown.certificate = Certificate::Nobody;
+        credentials.certificate = Certificate::UnknownUser;
     }
     let conclude = move |connection: &Connection, conn: &Rc<Conn>, outcome: Result<Principal, AuthError>| {
         match outcome {
-            Err(error @ AuthError::Busy) => {
-                Err(CloseReason::told(ReplyCode::RESOURCE_ERROR, error.to_string()))
-            }
+            Err(error @ AuthError::Busy) => Err(CloseReason::exception(
+                ReplyCode::RESOURCE_ERROR,
+                error.to_string(),
+            )),
             outcome => then(connection, conn, outcome.ok()),
         }
     };
-    let endpoint = Session::endpoint(&config, &connection.facts);
-    match endpoint.authenticate(&front.access, &connection.label(conn), shown) {
+    let endpoint = Session::endpoint(&config, &connection.info);
+    match endpoint.authenticate(&front.access, &connection.label(conn), credentials) {
         auth::Login::Done(outcome) => conclude(connection, conn, outcome),
         auth::Login::Pending(pending) => {
             connection.session.borrow_mut().step = Some(Step::new(async move {
                 let outcome = pending.await;
-                let then: Then = Box::new(move |connection, conn| conclude(connection, conn, outcome));
+                let then: Continuation =
+                    Box::new(move |connection, conn| conclude(connection, conn, outcome));
                 then
             }));
             Ok(())
@@ -109,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_clients_show() {
+    fn plain_and_amqplain_responses_parse() {
         let expected = Login {
             user: "guest".to_owned(),
             password: "pass".to_owned(),

@@ -8,18 +8,18 @@ use crate::connection::Connection;
 use crate::session::client::Client;
 
 /// Requeues the client's unacknowledged messages immediately, and starts deleting its exclusive queues.
-pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) {
+pub(crate) fn release_client(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) {
     let Some(store) = connection.local.front.store() else {
         return;
     };
     for reader in client.readers.values_mut() {
-        reader.of_queue.close(&store, conn.pending_bytes() == 0);
+        reader.queue_reader.close(&store, conn.pending_bytes() == 0);
         connection
             .local
             .front
             .state
             .returning
-            .note(&store, reader.of_queue.stream());
+            .record(&store, reader.queue_reader.stream());
     }
     for name in &client.exclusive {
         store.owner_left(

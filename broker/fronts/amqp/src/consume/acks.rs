@@ -7,12 +7,12 @@ use mainstem_core::Conn;
 use mainstem_streams::AckKind;
 use wire_amqp::BasicRecoverOk;
 
-use crate::connection::{Connection, WithClient, say as say_method};
+use crate::connection::{Connection, WithClient, send_method};
 use crate::error::Refusal;
 use crate::publish::outcomes;
 use crate::session::channel::Mode;
 
-pub(crate) fn kind(requeue: bool) -> AckKind {
+pub(crate) fn negative_ack(requeue: bool) -> AckKind {
     match requeue {
         true => AckKind::Nak { delay_ns: 0 },
         false => AckKind::Term {
@@ -22,23 +22,27 @@ pub(crate) fn kind(requeue: bool) -> AckKind {
 }
 
 /// Settles one delivery, or with `multiple` all up to its tag. In a transaction, this takes effect on commit.
-pub(crate) fn answer(
+pub(crate) fn settle(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
     (tag, multiple): (u64, bool),
     kind: &AckKind,
 ) -> Result<(), Refusal> {
-    let most = connection.local.front.config.load().max_transaction_bytes;
-    let said = connection.with_client(|client| {
+    let max_bytes = connection.local.front.config.load().max_transaction_bytes;
+    let settled = connection.with_client(|client| {
         let channel = client.channels.get_mut(&number)?;
         let unacked = &mut channel.unacked;
         let is_all = multiple && tag == 0;
         if !is_all && !unacked.contains_key(&tag) {
             return Some(Err(Refusal::precondition(format!("unknown delivery tag {tag}"))));
         }
-        let said: Vec<_> = match multiple {
-            false => unacked.remove(&tag).map(|what| (tag, what)).into_iter().collect(),
+        let settled: Vec<_> = match multiple {
+            false => unacked
+                .remove(&tag)
+                .map(|delivery| (tag, delivery))
+                .into_iter()
+                .collect(),
             true => {
                 let later = if is_all {
                     Default::default()
@@ -49,21 +53,22 @@ pub(crate) fn answer(
             }
         };
         let Mode::Transaction(transaction) = &mut channel.mode else {
-            return Some(Ok(said));
+            return Some(Ok(settled));
         };
-        let mut each = said.into_iter();
-        let kept = each.try_for_each(|(tag, what)| transaction.answer(tag, what, kind.clone(), most));
-        Some(kept.map(|()| Vec::new()))
+        let mut deliveries = settled.into_iter();
+        let recorded = deliveries
+            .try_for_each(|(tag, delivery)| transaction.settle(tag, delivery, kind.clone(), max_bytes));
+        Some(recorded.map(|()| Vec::new()))
     });
-    for (_, what) in said.flatten().transpose()?.unwrap_or_default() {
-        say(connection, conn, what, kind, None);
+    for (_, delivery) in settled.flatten().transpose()?.unwrap_or_default() {
+        send_to_queue(connection, conn, delivery, kind, None);
     }
     consumers::pump(connection, conn);
     Ok(())
 }
 
 /// Sends an acknowledgement to the queue. `awaited` identifies the transaction that waits for it to be stored.
-pub(crate) fn say(
+pub(crate) fn send_to_queue(
     connection: &Connection,
     conn: &Rc<Conn>,
     message: (u32, u64),
@@ -78,7 +83,7 @@ pub(crate) fn say(
     });
     if let (None | Some(0), Some(awaited)) = (confirmations.flatten(), awaited) {
         // No confirmation will come, because the queue was deleted or is a stream queue.
-        outcomes::answered(connection, conn, awaited, false);
+        outcomes::on_outcome(connection, conn, awaited, false);
     }
 }
 
@@ -87,7 +92,7 @@ pub(crate) fn recover(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
-    (requeue, is_answered): (bool, bool),
+    (requeue, sends_ok): (bool, bool),
 ) -> Result<(), Refusal> {
     if !requeue {
         return Err(Refusal::not_implemented("requeue=false"));
@@ -96,11 +101,11 @@ pub(crate) fn recover(
         let channel = client.channels.get_mut(&number)?;
         Some(std::mem::take(&mut channel.unacked))
     });
-    for what in all.flatten().unwrap_or_default().into_values() {
-        say(connection, conn, what, &kind(true), None);
+    for delivery in all.flatten().unwrap_or_default().into_values() {
+        send_to_queue(connection, conn, delivery, &negative_ack(true), None);
     }
-    if is_answered {
-        say_method(connection, conn, number, BasicRecoverOk {});
+    if sends_ok {
+        send_method(connection, conn, number, BasicRecoverOk {});
     }
     consumers::pump(connection, conn);
     Ok(())

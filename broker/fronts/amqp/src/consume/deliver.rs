@@ -4,18 +4,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use front_queues::consumers::{
-    self, ConsumeError, Delivery, Demand, Event, Host, Maintenance, Options, Readers,
+    self, ConsumeError, ConsumerHost, Delivery, Demand, Event, Maintenance, ReaderOptions, Readers,
 };
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
-use mainstem_queues::{Side, Wish};
+use mainstem_queues::{QueueDeclaration, ReaderKind};
 use mainstem_streams::StreamRef;
 use wire_amqp::{BasicDeliver, BasicGetOk, Method, MethodId, ReplyCode, ShortBytes, encode};
 
 use crate::connection::dispatch::Session;
-use crate::connection::{Connection, Own, WithClient};
+use crate::connection::{Connection, WithClient, WorkerState};
 use crate::consume;
-use crate::consume::encoder::Id;
+use crate::consume::encoder::SubscriptionId;
 use crate::consume::get;
 use crate::error::{CloseReason, Refusal};
 use crate::publish::{authorization, outcomes};
@@ -24,17 +24,17 @@ use crate::session::client::Client;
 
 pub struct Reader {
     pub(crate) channel: u16,
-    pub(crate) kind: Kind,
+    pub(crate) kind: DeliveryKind,
     /// Whether a delivery counts as acknowledged once it is written to the socket.
     pub(crate) no_ack: bool,
     /// Whether a redelivery carries its delivery count, as with RabbitMQ's quorum queues.
     counts_deliveries: bool,
     pub(crate) queue: Box<str>,
-    pub(crate) of_queue: front_queues::Reader,
+    pub(crate) queue_reader: front_queues::Reader,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum DeliveryKind {
     /// An active consumer, with its consumer tag.
     Consumer(Box<str>),
     /// A cancelled consumer that still has unacknowledged deliveries.
@@ -48,8 +48,8 @@ pub(crate) fn begin(
     connection: &Connection,
     conn: &Rc<Conn>,
     (queue, stream): (&str, StreamRef),
-    (channel, kind): (u16, Kind),
-    options: Options<'_>,
+    (channel, kind): (u16, DeliveryKind),
+    options: ReaderOptions<'_>,
 ) -> Result<u32, Refusal> {
     let front = &connection.local.front;
     let store = front.store().ok_or_else(Refusal::no_queues)?;
@@ -59,29 +59,29 @@ pub(crate) fn begin(
             "too many consumers (amqp.max_consumers)",
         ));
     }
-    let side = if kind == Kind::Getter {
-        Side::AmqpGet
+    let side = if kind == DeliveryKind::Getter {
+        ReaderKind::AmqpGet
     } else {
-        Side::Amqp
+        ReaderKind::Amqp
     };
     let counts_deliveries = store.queues.is_quorum(&stream);
-    let wrap = |of_queue| Reader {
+    let wrap = |queue_reader| Reader {
         channel,
         kind,
         no_ack: options.auto_ack,
         counts_deliveries,
         queue: queue.into(),
-        of_queue,
+        queue_reader,
     };
-    let begun = consumers::begin(
+    let started = consumers::start_reader(
         connection,
         conn,
-        (Wish::named(queue), stream),
+        (QueueDeclaration::named(queue), stream),
         side,
         &options,
         wrap,
     );
-    begun.map_err(|error| match error {
+    started.map_err(|error| match error {
         ConsumeError::Denied(denied) => authorization::refused(connection, &denied),
         error => Refusal::new(ReplyCode::RESOURCE_ERROR, error.to_string()),
     })
@@ -89,19 +89,19 @@ pub(crate) fn begin(
 
 impl AsMut<front_queues::Reader> for Reader {
     fn as_mut(&mut self) -> &mut front_queues::Reader {
-        &mut self.of_queue
+        &mut self.queue_reader
     }
 }
 
-impl Host for Session {
+impl ConsumerHost for Session {
     type Reader = Reader;
 
-    fn maintenance(own: &Own) -> &Maintenance {
+    fn maintenance(own: &WorkerState) -> &Maintenance {
         &own.consumers
     }
 
     fn inbox_id(reader: u32) -> Vec<u8> {
-        Id::Queue(reader).write()
+        SubscriptionId::Queue(reader).encode()
     }
 
     fn readers(&mut self) -> Option<(&mut Readers<Reader>, &Principal)> {
@@ -109,51 +109,66 @@ impl Host for Session {
         Some((&mut client.readers, &client.principal))
     }
 
-    fn demands(&mut self, mut visit: impl FnMut(u32, &mut front_queues::Reader, Demand)) {
+    fn for_each_reader(&mut self, mut visit: impl FnMut(u32, &mut front_queues::Reader, Demand)) {
         let Some(client) = self.client.as_deref_mut() else {
             return;
         };
         for (&number, reader) in client.readers.iter_mut() {
             let demand = match reader.kind {
-                Kind::Consumer(_) if reader.no_ack => Demand::UpTo(usize::MAX),
-                Kind::Consumer(_) => {
-                    Demand::UpTo(client.channels.get(&reader.channel).map_or(0, Channel::room))
-                }
-                Kind::Getter => Demand::Manual,
-                Kind::Cancelled => Demand::Cancelled,
+                DeliveryKind::Consumer(_) if reader.no_ack => Demand::UpTo(usize::MAX),
+                DeliveryKind::Consumer(_) => Demand::UpTo(
+                    client
+                        .channels
+                        .get(&reader.channel)
+                        .map_or(0, Channel::free_capacity),
+                ),
+                DeliveryKind::Getter => Demand::Manual,
+                DeliveryKind::Cancelled => Demand::Cancelled,
             };
-            visit(number, &mut reader.of_queue, demand);
+            visit(number, &mut reader.queue_reader, demand);
         }
     }
 
-    fn deliver(&mut self, own: &Own, reader: u32, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> bool {
+    fn deliver(
+        &mut self,
+        own: &WorkerState,
+        reader: u32,
+        delivery: &Delivery<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool {
         self.client
             .as_mut()
-            .is_some_and(|client| client.take(own, reader, delivery, out))
+            .is_some_and(|client| client.write_delivery(own, reader, delivery, out))
     }
 
     fn notify(connection: &Connection, conn: &Rc<Conn>, event: Event) {
-        let fail = |why| connection.close(CloseReason::told(ReplyCode::INTERNAL_ERROR, why));
+        let fail = |text| connection.close(CloseReason::exception(ReplyCode::INTERNAL_ERROR, text));
         match event {
-            Event::Empty(reader) => get::nothing(connection, conn, reader),
+            Event::Empty(reader) => get::on_empty(connection, conn, reader),
             Event::Drained(reader) => end(connection, conn, reader),
-            Event::Deleted(reader) => consume::queue_gone(connection, conn, reader),
+            Event::Deleted(reader) => consume::on_queue_deleted(connection, conn, reader),
             Event::TimedOut(reader, timeout) => time_out(connection, conn, reader, timeout),
-            Event::Confirmed(frame) => outcomes::answered(connection, conn, frame, false),
+            Event::Confirmed(frame) => outcomes::on_outcome(connection, conn, frame, false),
             Event::Unconfirmed(_) => fail("transaction outcome is unknown: its messages may be redelivered"),
             Event::Undeliverable => fail("delivery failed: session is busy"),
-            Event::Denied => connection.close(CloseReason::told(
+            Event::Denied => connection.close(CloseReason::exception(
                 ReplyCode::ACCESS_REFUSED,
                 "permission denied: the queue holds a denied topic",
             )),
-            Event::Tick => get::ask_again(connection),
+            Event::Tick => get::retry_if_due(connection),
         }
     }
 }
 
 impl Client {
     /// Writes a reader's delivery to the client. Returns false if the client cannot take it.
-    fn take(&mut self, own: &Own, number: u32, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> bool {
+    fn write_delivery(
+        &mut self,
+        own: &WorkerState,
+        number: u32,
+        delivery: &Delivery<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool {
         let Some(reader) = self.readers.get_mut(&number) else {
             return false;
         };
@@ -161,23 +176,28 @@ impl Client {
             return false;
         };
         let is_wanted = match &reader.kind {
-            Kind::Cancelled => false,
-            Kind::Getter => self
-                .getting
+            DeliveryKind::Cancelled => false,
+            DeliveryKind::Getter => self
+                .pending_get
                 .as_ref()
                 .is_some_and(|getting| getting.reader == number),
             // A stream queue does not redeliver, so its messages are accepted even beyond the channel's prefetch.
-            Kind::Consumer(_) => reader.no_ack || reader.of_queue.is_of_log() || channel.has_room(),
+            DeliveryKind::Consumer(_) => {
+                reader.no_ack || reader.queue_reader.is_stream_queue() || channel.has_capacity()
+            }
         };
-        let Some(of_reader) = reader
-            .of_queue
-            .arrived(delivery.held, delivery.is_acknowledged, is_wanted)
+        let Some(delivery_number) =
+            reader
+                .queue_reader
+                .on_delivery(delivery.delivery_id, delivery.is_acknowledged, is_wanted)
         else {
             return false;
         };
         channel.last_tag += 1;
         if !reader.no_ack {
-            channel.unacked.insert(channel.last_tag, (number, of_reader));
+            channel
+                .unacked
+                .insert(channel.last_tag, (number, delivery_number));
         }
         reader.write(
             out,
@@ -186,8 +206,8 @@ impl Client {
             (channel.last_tag, delivery),
             self.max_frame_bytes,
         );
-        if reader.kind == Kind::Getter {
-            self.getting = None;
+        if reader.kind == DeliveryKind::Getter {
+            self.pending_get = None;
         }
         true
     }
@@ -197,23 +217,24 @@ impl Reader {
     fn write(
         &self,
         out: &mut Vec<u8>,
-        own: &Own,
+        own: &WorkerState,
         principal: &Principal,
         (delivery_tag, delivery): (u64, &Delivery<'_>),
         max_frame_bytes: usize,
     ) {
         let stored = own.read.borrow_mut().stored(delivery.headers, &self.queue);
         principal.account().exchanges.consumed(&stored.exchange, 1);
-        let before = delivery.held.delivered.saturating_sub(1);
-        let redelivered = before > 0;
+        let previous_deliveries = delivery.delivery_id.delivered.saturating_sub(1);
+        let redelivered = previous_deliveries > 0;
         if redelivered {
             principal.account().redeliveries.consumed(&*self.queue, 1);
         }
-        let counted = (redelivered && self.counts_deliveries).then(|| stored.counted(before));
+        let counted =
+            (redelivered && self.counts_deliveries).then(|| stored.with_delivery_count(previous_deliveries));
         let exchange = ShortBytes(&stored.exchange);
         let routing_key = ShortBytes(&stored.routing_key);
-        let carrier: Method<'_> = match &self.kind {
-            Kind::Consumer(consumer_tag) => BasicDeliver {
+        let method: Method<'_> = match &self.kind {
+            DeliveryKind::Consumer(consumer_tag) => BasicDeliver {
                 consumer_tag,
                 delivery_tag,
                 redelivered,
@@ -221,18 +242,18 @@ impl Reader {
                 routing_key,
             }
             .into(),
-            Kind::Getter | Kind::Cancelled => BasicGetOk {
+            DeliveryKind::Getter | DeliveryKind::Cancelled => BasicGetOk {
                 delivery_tag,
                 redelivered,
                 exchange,
                 routing_key,
-                message_count: u32::try_from(delivery.left).unwrap_or(u32::MAX),
+                message_count: u32::try_from(delivery.remaining).unwrap_or(u32::MAX),
             }
             .into(),
         };
         write_message(
             out,
-            (self.channel, carrier),
+            (self.channel, method),
             (counted.as_ref().unwrap_or(&stored.properties), delivery.payload),
             max_frame_bytes,
         );
@@ -242,35 +263,35 @@ impl Reader {
 /// Writes a content-carrying method with its header and body frames. `properties` must be encoded already.
 pub(crate) fn write_message(
     out: &mut Vec<u8>,
-    (channel, carrier): (u16, Method<'_>),
+    (channel, method): (u16, Method<'_>),
     (properties, payload): (&[u8], &[u8]),
     max_frame_bytes: usize,
 ) {
-    encode::content(out, channel, carrier, properties, payload.len());
-    for (head, piece) in encode::body(channel, payload, max_frame_bytes) {
+    encode::content(out, channel, method, properties, payload.len());
+    for (head, chunk) in encode::body(channel, payload, max_frame_bytes) {
         out.extend_from_slice(&head);
-        out.extend_from_slice(piece);
+        out.extend_from_slice(chunk);
         out.extend_from_slice(encode::END);
     }
 }
 
 /// Ends a reader, and requeues its unacknowledged messages.
 pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) {
-    stop_listening(connection, conn, Id::Sole(number));
-    let reader = consumers::end(connection, conn, number);
+    unsubscribe(connection, conn, SubscriptionId::ExclusiveConsumer(number));
+    let reader = consumers::stop_reader(connection, conn, number);
     if let (Some(reader), Some(store)) = (reader, connection.local.front.store()) {
         connection
             .local
             .front
             .state
             .returning
-            .note(&store, reader.of_queue.stream());
+            .record(&store, reader.queue_reader.stream());
     }
 }
 
 /// Removes one of the connection's internal subscriptions, if it exists.
-pub(crate) fn stop_listening(connection: &Connection, conn: &Conn, id: Id) {
-    if let Some(subscription) = conn.subscription(&id.write()) {
+pub(crate) fn unsubscribe(connection: &Connection, conn: &Conn, id: SubscriptionId) {
+    if let Some(subscription) = conn.subscription(&id.encode()) {
         connection.local.worker.unsubscribe(&subscription);
     }
 }

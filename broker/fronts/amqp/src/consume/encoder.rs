@@ -25,7 +25,7 @@ impl Encoder for NoEncoder {
 
 /// Identifies one of a connection's internal subscriptions in the core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Id {
+pub(crate) enum SubscriptionId {
     /// The inbox of a reader.
     Queue(u32),
     /// A channel's direct reply-to inbox.
@@ -35,28 +35,28 @@ pub(crate) enum Id {
     /// Shows all nodes that the owner of exclusive queues is connected.
     Owner,
     /// Shows all nodes that this reader is its queue's exclusive consumer.
-    Sole(u32),
+    ExclusiveConsumer(u32),
 }
 
-impl Id {
-    pub(crate) fn write(self) -> Vec<u8> {
+impl SubscriptionId {
+    pub(crate) fn encode(self) -> Vec<u8> {
         match self {
             Self::Queue(number) => [&b"q"[..], &number.to_le_bytes()].concat(),
             Self::Replies(channel) => [&b"r"[..], &channel.to_le_bytes()].concat(),
             Self::Confirmations => b"c".to_vec(),
             Self::Owner => b"o".to_vec(),
-            Self::Sole(number) => [&b"s"[..], &number.to_le_bytes()].concat(),
+            Self::ExclusiveConsumer(number) => [&b"s"[..], &number.to_le_bytes()].concat(),
         }
     }
 
-    pub(crate) fn read(id: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(id: &[u8]) -> Option<Self> {
         let (kind, rest) = id.split_first()?;
         match kind {
             b'q' => Some(Self::Queue(u32::from_le_bytes(rest.try_into().ok()?))),
             b'r' => Some(Self::Replies(u16::from_le_bytes(rest.try_into().ok()?))),
             b'c' => Some(Self::Confirmations),
             b'o' => Some(Self::Owner),
-            b's' => Some(Self::Sole(u32::from_le_bytes(rest.try_into().ok()?))),
+            b's' => Some(Self::ExclusiveConsumer(u32::from_le_bytes(rest.try_into().ok()?))),
             _ => None,
         }
     }
@@ -67,16 +67,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_come_back() {
+    fn ids_round_trip() {
         for id in [
-            Id::Queue(7),
-            Id::Replies(300),
-            Id::Confirmations,
-            Id::Owner,
-            Id::Sole(7),
+            SubscriptionId::Queue(7),
+            SubscriptionId::Replies(300),
+            SubscriptionId::Confirmations,
+            SubscriptionId::Owner,
+            SubscriptionId::ExclusiveConsumer(7),
         ] {
-            assert_eq!(Id::read(&id.write()), Some(id));
+            assert_eq!(SubscriptionId::decode(&id.encode()), Some(id));
         }
-        assert_eq!(Id::read(b""), None);
+        assert_eq!(SubscriptionId::decode(b""), None);
     }
 }

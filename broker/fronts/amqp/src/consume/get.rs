@@ -4,78 +4,83 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use front_queues::consumers::Options;
+use front_queues::consumers::ReaderOptions;
 use mainstem_core::Conn;
 use mainstem_queues::{Backend, permissions};
 use mainstem_streams::command::StreamId;
-use mainstem_streams::{Place, StreamRef};
+use mainstem_streams::{LeaderLocation, StreamRef};
 use parking_lot::Mutex;
 use wire_amqp::{BasicGet, BasicGetEmpty, MethodId};
 
 use crate::connection::dispatch::with_streams;
-use crate::connection::{Connection, WithClient, say};
-use crate::consume::deliver::{self, Kind};
+use crate::connection::{Connection, WithClient, send_method};
+use crate::consume::deliver::{self, DeliveryKind};
 use crate::error::Refusal;
-use crate::session::queue::{self, task};
+use crate::session::queue::{self, run_task};
 
 /// Time after which a get is repeated, since its response can be lost between nodes. Also limits [`RecentRequeues::wait`].
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time for the in-flight messages of an ended reader to return to their queue. A get that finds the queue empty meanwhile
 /// retries.
-const RETURNING: Duration = Duration::from_millis(300);
-const PAUSE: Duration = Duration::from_millis(50);
+const REQUEUE_WINDOW: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of entries at which the expired ones are pruned.
-const MAX_RETURNING: usize = 1_024;
+const PRUNE_THRESHOLD: usize = 1_024;
 
 /// The queues for which a reader on this node has recently ended, and whose messages may still be requeued.
 #[derive(Default)]
-pub(crate) struct Returning(Mutex<HashMap<StreamId, Instant>>);
+pub(crate) struct RecentRequeues(Mutex<HashMap<StreamId, Instant>>);
 
-impl Returning {
+impl RecentRequeues {
     /// Records that a reader of the queue has ended.
-    pub(crate) fn note(&self, store: &Backend, queue: &StreamRef) {
+    pub(crate) fn record(&self, store: &Backend, queue: &StreamRef) {
         // A local leader requeues the messages before it handles any later request.
-        if store.streams.place_of(queue) == Place::Here {
+        if store.streams.leader_location(queue) == LeaderLocation::Local {
             return;
         }
         let mut ended = self.0.lock();
-        if ended.len() >= MAX_RETURNING {
-            ended.retain(|_, at| at.elapsed() < RETURNING);
+        if ended.len() >= PRUNE_THRESHOLD {
+            ended.retain(|_, at| at.elapsed() < REQUEUE_WINDOW);
         }
         ended.insert(queue.id(), Instant::now());
     }
 
     /// Waits until the in-flight messages of recently ended readers are back in the queue, or until the timeout.
     pub(crate) async fn wait(&self, store: &Backend, queue: &StreamRef) {
-        if !self.is_one(queue) {
+        if !self.contains(queue) {
             return;
         }
         // A publish that is still committing may yet be delivered to the reader that has ended.
-        store.streams.settle(queue.account(), queue.name()).await;
-        let until = Instant::now() + PATIENCE;
-        while Instant::now() < until
+        store
+            .streams
+            .await_prior_publishes(queue.account(), queue.name())
+            .await;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
+        while Instant::now() < deadline
             && store
                 .queues
                 .counts(queue)
                 .await
-                .is_ok_and(|counts| counts.held > 0)
+                .is_ok_and(|counts| counts.unacked > 0)
         {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn is_one(&self, queue: &StreamRef) -> bool {
+    fn contains(&self, queue: &StreamRef) -> bool {
         let ended = self.0.lock();
-        ended.get(&queue.id()).is_some_and(|at| at.elapsed() < RETURNING)
+        ended
+            .get(&queue.id())
+            .is_some_and(|at| at.elapsed() < REQUEUE_WINDOW)
     }
 }
 
 /// A `basic.get` in progress. The connection's frames are paused until it is answered.
-pub(crate) struct Getting {
+pub(crate) struct PendingGet {
     pub(crate) reader: u32,
     /// The time at which the request is repeated.
-    again_at: Instant,
+    retry_at: Instant,
 }
 
 pub(crate) fn get(
@@ -86,19 +91,24 @@ pub(crate) fn get(
     method: MethodId,
 ) -> Result<(), Refusal> {
     let name = queue::name_of(connection, number, get.queue)?;
-    let asker = queue::requester(connection, conn)?;
-    asker.check(|who| permissions::read_queue(who, &name))?;
+    let requester = queue::requester_of(connection, conn)?;
+    requester.check(|principal| permissions::read_queue(principal, &name))?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let (no_ack, of_work) = (get.no_ack, name.clone());
+    let (no_ack, queue_name) = (get.no_ack, name.clone());
     let work = async move {
-        let stream = asker.find(&store, &of_work).await?;
-        if store.queues.is_log(&stream) {
-            return Err(asker.not_of_logs("basic.get", &of_work).into());
+        let stream = requester.find(&store, &queue_name).await?;
+        if store.queues.is_stream_queue(&stream) {
+            return Err(requester
+                .unsupported_by_stream_queue("basic.get", &queue_name)
+                .into());
         }
-        store.streams.settle(stream.account(), stream.name()).await;
+        store
+            .streams
+            .await_prior_publishes(stream.account(), stream.name())
+            .await;
         Ok(stream)
     };
-    task(
+    run_task(
         connection,
         (number, method),
         work,
@@ -106,25 +116,25 @@ pub(crate) fn get(
             let key = (name.clone(), no_ack);
             let known = connection.with_client(|client| {
                 let reader = *client.channels.get(&number)?.getters.get(&key)?;
-                let is_same = client.readers.get(&reader)?.of_queue.stream().id() == stream.id();
+                let is_same = client.readers.get(&reader)?.queue_reader.stream().id() == stream.id();
                 Some((reader, is_same))
             });
             let reader = match known.flatten() {
                 Some((reader, true)) => reader,
                 known => {
-                    if let Some((gone, _)) = known {
-                        deliver::end(connection, conn, gone);
+                    if let Some((stale, _)) = known {
+                        deliver::end(connection, conn, stale);
                     }
-                    let most = connection.local.front.config.load().max_prefetch;
+                    let max_prefetch = connection.local.front.config.load().max_prefetch;
                     deliver::begin(
                         connection,
                         conn,
                         (&name, stream),
-                        (number, Kind::Getter),
-                        Options {
+                        (number, DeliveryKind::Getter),
+                        ReaderOptions {
                             auto_ack: no_ack,
-                            prefetch: most,
-                            ..Options::default()
+                            prefetch: max_prefetch,
+                            ..ReaderOptions::default()
                         },
                     )?
                 }
@@ -133,69 +143,69 @@ pub(crate) fn get(
                 if let Some(channel) = client.channels.get_mut(&number) {
                     channel.getters.insert(key, reader);
                 }
-                client.getting = Some(Getting {
+                client.pending_get = Some(PendingGet {
                     reader,
-                    again_at: Instant::now() + PATIENCE,
+                    retry_at: Instant::now() + RESPONSE_TIMEOUT,
                 });
             });
-            ask(connection, reader);
+            request_message(connection, reader);
             Ok(())
         },
     )
 }
 
-fn ask(connection: &Connection, reader: u32) {
+fn request_message(connection: &Connection, reader: u32) {
     with_streams(connection, |streams| {
         connection.with_client(|client| {
             if let Some(reader) = client.readers.get_mut(&reader) {
-                reader.of_queue.ask_once(streams);
+                reader.queue_reader.pull_one(streams);
             }
         })
     });
 }
 
 /// Repeats the pending get if its retry time has passed. Called on each timer tick.
-pub(crate) fn ask_again(connection: &Connection) {
+pub(crate) fn retry_if_due(connection: &Connection) {
     let late = connection.with_client(|client| {
-        let getting = client.getting.as_mut()?;
-        (Instant::now() >= getting.again_at).then(|| {
-            getting.again_at = Instant::now() + PATIENCE;
-            getting.reader
+        let pending = client.pending_get.as_mut()?;
+        (Instant::now() >= pending.retry_at).then(|| {
+            pending.retry_at = Instant::now() + RESPONSE_TIMEOUT;
+            pending.reader
         })
     });
     if let Some(reader) = late.flatten() {
-        ask(connection, reader);
+        request_message(connection, reader);
     }
 }
 
 /// Handles an empty queue: sends `basic.get-empty`, or retries if messages may still be requeued.
-pub(crate) fn nothing(connection: &Connection, conn: &Rc<Conn>, number: u32) {
-    let again_at = Instant::now() + PAUSE;
+pub(crate) fn on_empty(connection: &Connection, conn: &Rc<Conn>, number: u32) {
+    let retry_at = Instant::now() + POLL_INTERVAL;
     let channel = connection.with_client(|client| {
         let reader = client.readers.get(&number)?;
-        let is_returning = connection
+        let may_requeue = connection
             .local
             .front
             .state
             .returning
-            .is_one(reader.of_queue.stream());
-        let getting = client
-            .getting
+            .contains(reader.queue_reader.stream());
+        let pending = client
+            .pending_get
             .as_mut()
-            .filter(|getting| getting.reader == number)?;
-        if is_returning {
-            getting.again_at = again_at;
+            .filter(|pending| pending.reader == number)?;
+        if may_requeue {
+            pending.retry_at = retry_at;
             return Some(None);
         }
-        client.getting = None;
+        client.pending_get = None;
         Some(Some(reader.channel))
     });
     match channel.flatten() {
         Some(Some(channel)) => {
-            say(connection, conn, channel, BasicGetEmpty { cluster_id: "" });
+            send_method(connection, conn, channel, BasicGetEmpty { cluster_id: "" });
             connection.wake();
         }
-        Some(None) => connection.local.timers.schedule(again_at, conn.id()),
+        Some(None) => connection.local.timers.schedule(retry_at, conn.id()),
         None => {}
     }
 }

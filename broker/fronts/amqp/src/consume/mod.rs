@@ -10,21 +10,21 @@ use std::rc::Rc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use front_queues::MAX_ASKED;
-use front_queues::consumers::{self, Options};
+use front_queues::MAX_PULL_BATCH;
+use front_queues::consumers::{self, ReaderOptions};
 use mainstem_core::Conn;
 use mainstem_queues::{OFFSET, Offset, StreamFilter, permissions};
 use wire_amqp::{
     BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, MethodId, ReplyCode, Table, Value,
 };
 
-use crate::connection::{Connection, WithClient, say};
-use crate::consume::deliver::Kind;
-use crate::consume::encoder::Id;
+use crate::connection::{Connection, WithClient, send_method};
+use crate::consume::deliver::DeliveryKind;
+use crate::consume::encoder::SubscriptionId;
 use crate::error::Refusal;
 use crate::publish::replies;
 use crate::session::presence;
-use crate::session::queue::{self, task};
+use crate::session::queue::{self, run_task};
 
 pub(crate) fn consume(
     connection: &Connection,
@@ -50,7 +50,7 @@ pub(crate) fn consume(
         let text = format!("attempt to reuse consumer tag '{tag}'");
         return Err(Refusal::new(ReplyCode::NOT_ALLOWED, text));
     }
-    if consume.queue == replies::NAME {
+    if consume.queue == replies::PSEUDO_QUEUE {
         return replies::consume(connection, conn, number, (tag, consume.no_ack, consume.no_wait));
     }
     let offset = consume.arguments.get(OFFSET).map(offset_of).transpose()?;
@@ -62,57 +62,60 @@ pub(crate) fn consume(
             .ok_or_else(|| Refusal::precondition("invalid arg 'x-priority': expected a number"))?,
     };
     let name = queue::name_of(connection, number, consume.queue)?;
-    let asker = queue::requester(connection, conn)?;
-    asker.check(|who| permissions::read_queue(who, &name))?;
+    let requester = queue::requester_of(connection, conn)?;
+    requester.check(|principal| permissions::read_queue(principal, &name))?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let of_work = name.clone();
-    let is_alone = consume.exclusive;
+    let queue_name = name.clone();
+    let is_exclusive = consume.exclusive;
     let work = async move {
-        let stream = asker.find(&store, &of_work).await?;
+        let stream = requester.find(&store, &queue_name).await?;
         let account = store.node.accounts.get_or_create(stream.account());
-        let is_taken = presence::has_sole_reader(&account, &of_work)
-            || is_alone
+        let is_taken = presence::has_exclusive_consumer(&account, &queue_name)
+            || is_exclusive
                 && store
                     .queues
                     .counts(&stream)
                     .await
                     .is_ok_and(|counts| counts.readers > 0);
-        let is_log = store.queues.is_log(&stream);
-        if is_log && !store.queues.is_readable_here(&stream).await {
+        let is_stream_queue = store.queues.is_stream_queue(&stream);
+        if is_stream_queue && !store.queues.is_readable_here(&stream).await {
             return Err(Refusal::precondition(format!(
-                "queue '{of_work}' in vhost '{}' does not have a running replica on the local node",
-                asker.vhost
+                "queue '{queue_name}' in vhost '{}' does not have a running replica on the local node",
+                requester.vhost
             )));
         }
         match is_taken {
             true => {
-                let text = format!("queue '{of_work}' in vhost '{}' in exclusive use", asker.vhost);
+                let text = format!(
+                    "queue '{queue_name}' in vhost '{}' in exclusive use",
+                    requester.vhost
+                );
                 Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text))
             }
-            false => Ok((stream, is_log)),
+            false => Ok((stream, is_stream_queue)),
         }
     };
     let (no_ack, no_wait) = (consume.no_ack, consume.no_wait);
-    task(
+    run_task(
         connection,
         (number, method),
         work,
-        move |connection, conn, (stream, is_log)| {
-            let most = connection.local.front.config.load().max_prefetch;
+        move |connection, conn, (stream, is_stream_queue)| {
+            let max_prefetch = connection.local.front.config.load().max_prefetch;
             let prefetch = connection.with_client(|client| Some(client.channels.get(&number)?.prefetch));
-            if is_log {
-                check_log(connection, &name, (no_ack, prefetch.flatten()))?;
+            if is_stream_queue {
+                check_stream_consumer(connection, &name, (no_ack, prefetch.flatten()))?;
             } else if offset.is_some() {
                 let text = format!("invalid arg '{OFFSET}' for queue '{name}', which is not a stream");
                 return Err(Refusal::precondition(text));
             }
             let prefetch = match prefetch.flatten() {
-                _ if no_ack => MAX_ASKED,
-                None | Some(0) => most,
-                Some(prefetch) => prefetch.min(most),
+                _ if no_ack => MAX_PULL_BATCH,
+                None | Some(0) => max_prefetch,
+                Some(prefetch) => prefetch.min(max_prefetch),
             };
-            let kind = Kind::Consumer(tag.clone());
-            let options = Options {
+            let kind = DeliveryKind::Consumer(tag.clone());
+            let options = ReaderOptions {
                 auto_ack: no_ack,
                 prefetch,
                 priority,
@@ -121,11 +124,11 @@ pub(crate) fn consume(
                 filter: Some(&filter),
             };
             let reader = deliver::begin(connection, conn, (&name, stream), (number, kind), options)?;
-            if is_alone {
-                presence::read_alone(connection, conn, &name, reader)?;
+            if is_exclusive {
+                presence::announce_exclusive_consumer(connection, conn, &name, reader)?;
             }
             if !no_wait {
-                say(connection, conn, number, BasicConsumeOk { consumer_tag: &tag });
+                send_method(connection, conn, number, BasicConsumeOk { consumer_tag: &tag });
             }
             connection.with_client(|client| {
                 if let Some(channel) = client.channels.get_mut(&number) {
@@ -157,15 +160,15 @@ fn offset_of(value: Value<'_>) -> Result<Offset, Refusal> {
         Value::Timestamp(seconds) => Some(Offset::since_seconds(seconds)),
         value => match value.integer() {
             Some(offset) => u64::try_from(offset).ok().map(Offset::At),
-            None => value.text().and_then(Offset::read),
+            None => value.text().and_then(Offset::parse),
         },
     };
-    let what = "first, last, next, an offset, a timestamp or an interval such as 7D";
-    offset.ok_or_else(|| Refusal::precondition(format!("invalid arg '{OFFSET}': expected {what}")))
+    let expected = "first, last, next, an offset, a timestamp or an interval such as 7D";
+    offset.ok_or_else(|| Refusal::precondition(format!("invalid arg '{OFFSET}': expected {expected}")))
 }
 
 /// Checks RabbitMQ's requirements for a stream queue's consumer: a prefetch count and manual acknowledgement.
-fn check_log(
+fn check_stream_consumer(
     connection: &Connection,
     queue: &str,
     (no_ack, prefetch): (bool, Option<u32>),
@@ -188,19 +191,19 @@ fn check_log(
 /// Handles `basic.cancel`. Deliveries stop, but the client can still acknowledge those it has.
 pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, cancel: &BasicCancel<'_>) {
     let consumer_tag = cancel.consumer_tag;
-    let number_of_reader = connection.with_client(|client| {
+    let reader_number = connection.with_client(|client| {
         let reader = client.channels.get_mut(&number)?.consumers.remove(consumer_tag)?;
         if let Some(reader) = client.readers.get_mut(&reader) {
-            reader.kind = Kind::Cancelled;
+            reader.kind = DeliveryKind::Cancelled;
         }
         Some(reader)
     });
     if !cancel.no_wait {
-        say(connection, conn, number, BasicCancelOk { consumer_tag });
+        send_method(connection, conn, number, BasicCancelOk { consumer_tag });
     }
-    match number_of_reader.flatten() {
+    match reader_number.flatten() {
         Some(reader) => {
-            deliver::stop_listening(connection, conn, Id::Sole(reader));
+            deliver::unsubscribe(connection, conn, SubscriptionId::ExclusiveConsumer(reader));
             // This ends the reader if it has no unacknowledged messages.
             consumers::pump(connection, conn);
         }
@@ -209,26 +212,26 @@ pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, canc
 }
 
 /// Ends the reader of a deleted queue, and sends `basic.cancel` if the client supports it.
-pub(crate) fn queue_gone(connection: &Connection, conn: &Rc<Conn>, number: u32) {
-    let told = connection.with_client(|client| {
+pub(crate) fn on_queue_deleted(connection: &Connection, conn: &Rc<Conn>, number: u32) {
+    let to_notify = connection.with_client(|client| {
         let reader = client.readers.get(&number)?;
-        let (of_channel, kind) = (reader.channel, reader.kind.clone());
-        let channel = client.channels.get_mut(&of_channel)?;
+        let (channel_number, kind) = (reader.channel, reader.kind.clone());
+        let channel = client.channels.get_mut(&channel_number)?;
         channel.getters.retain(|_, reader| *reader != number);
         match kind {
-            Kind::Consumer(tag) => {
+            DeliveryKind::Consumer(tag) => {
                 channel.consumers.remove(&tag);
-                client.hears_cancel.then_some((of_channel, tag))
+                client.supports_cancel.then_some((channel_number, tag))
             }
             _ => None,
         }
     });
     deliver::end(connection, conn, number);
-    if let Some((channel, tag)) = told.flatten() {
+    if let Some((channel, tag)) = to_notify.flatten() {
         let cancel = BasicCancel {
             consumer_tag: &tag,
             no_wait: true,
         };
-        say(connection, conn, channel, cancel);
+        send_method(connection, conn, channel, cancel);
     }
 }

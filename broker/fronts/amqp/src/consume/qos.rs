@@ -11,7 +11,7 @@ use front_queues::consumers;
 use mainstem_core::Conn;
 use wire_amqp::{BasicQos, BasicQosOk};
 
-use crate::connection::{Connection, WithClient, say};
+use crate::connection::{Connection, WithClient, send_method};
 use crate::error::Refusal;
 
 /// Time to wait for a `basic.consume` before resizing the running consumers. If none came, further changes on the channel apply
@@ -35,7 +35,7 @@ pub(crate) fn set(
             return;
         };
         if qos.global {
-            channel.whole_prefetch = qos.prefetch_count.into();
+            channel.global_prefetch = qos.prefetch_count.into();
             return;
         }
         channel.prefetch = qos.prefetch_count.into();
@@ -44,7 +44,7 @@ pub(crate) fn set(
             connection.local.timers.schedule(at, conn.id());
         }
     });
-    say(connection, conn, number, BasicQosOk {});
+    send_method(connection, conn, number, BasicQosOk {});
     resize_consumers(connection);
     consumers::pump(connection, conn);
     Ok(())
@@ -52,7 +52,7 @@ pub(crate) fn set(
 
 /// Applies each channel's prefetch to its running consumers, if that is due.
 pub(crate) fn resize_consumers(connection: &Connection) {
-    let most = connection.local.front.config.load().max_prefetch;
+    let max_prefetch = connection.local.front.config.load().max_prefetch;
     connection.with_client(|client| {
         for channel in client
             .channels
@@ -61,10 +61,10 @@ pub(crate) fn resize_consumers(connection: &Connection) {
         {
             for number in channel.consumers.values() {
                 if let Some(reader) = client.readers.get_mut(number).filter(|reader| !reader.no_ack) {
-                    reader.of_queue.set_prefetch(if channel.prefetch == 0 {
-                        most
+                    reader.queue_reader.set_prefetch(if channel.prefetch == 0 {
+                        max_prefetch
                     } else {
-                        channel.prefetch.min(most)
+                        channel.prefetch.min(max_prefetch)
                     });
                 }
             }

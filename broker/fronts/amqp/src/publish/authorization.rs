@@ -21,14 +21,14 @@ pub(crate) fn check(
 }
 
 /// Checks the routing key, and those in `CC` and `BCC`.
-pub(crate) fn of_publish(connection: &Connection, content: &Content) -> Result<(), Refusal> {
+pub(crate) fn check_publish(connection: &Connection, content: &Content) -> Result<(), Refusal> {
     if content.is_response {
         return Ok(());
     }
-    check(connection, |who| {
+    check(connection, |principal| {
         content
             .keys()
-            .try_for_each(|key| permissions::publish(who, &content.exchange, key))
+            .try_for_each(|key| permissions::publish(principal, &content.exchange, key))
     })
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn admit_response(conn: &Conn, content: &Content) -> bool {
         && subject.is_some_and(|subject| conn.admit_publish(&subject))
 }
 
-pub(crate) fn of_payload(connection: &Connection, bytes: usize) -> Result<(), Refusal> {
+pub(crate) fn check_payload(connection: &Connection, bytes: usize) -> Result<(), Refusal> {
     let checked = connection
         .with_client(|client| client.principal.check_payload(bytes))
         .ok_or_else(Refusal::not_open)?;

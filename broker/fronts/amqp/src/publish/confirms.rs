@@ -8,7 +8,7 @@ use wire_amqp::{BasicAck, BasicNack, encode};
 pub(crate) struct Confirms {
     last: u64,
     /// Publishes without an outcome.
-    open: BTreeSet<u64>,
+    pending: BTreeSet<u64>,
     /// Publishes whose ack or nack has not been sent yet.
     stored: Vec<u64>,
     failed: Vec<u64>,
@@ -18,16 +18,16 @@ impl Confirms {
     /// Registers a publish and returns its sequence number.
     pub(crate) fn next(&mut self) -> u64 {
         self.last += 1;
-        self.open.insert(self.last);
+        self.pending.insert(self.last);
         self.last
     }
 
-    pub(crate) fn open_count(&self) -> usize {
-        self.open.len()
+    pub(crate) fn pending_count(&self) -> usize {
+        self.pending.len()
     }
 
     pub(crate) fn done(&mut self, number: u64, is_failed: bool) {
-        if self.open.remove(&number) {
+        if self.pending.remove(&number) {
             match is_failed {
                 true => self.failed.push(number),
                 false => self.stored.push(number),
@@ -47,12 +47,12 @@ impl Confirms {
         }
         self.stored.sort_unstable();
         // One `multiple` ack covers everything before the first pending publish, since the failures have already been nacked.
-        let first_open = self.open.first().copied().unwrap_or(u64::MAX);
-        let below = self.stored.partition_point(|&number| number < first_open);
-        let (together, single) = self.stored.split_at(below);
-        let together = together.last().map(|&last| (last, below > 1));
+        let first_pending = self.pending.first().copied().unwrap_or(u64::MAX);
+        let below = self.stored.partition_point(|&number| number < first_pending);
+        let (batched, single) = self.stored.split_at(below);
+        let batched = batched.last().map(|&last| (last, below > 1));
         let single = single.iter().map(|&number| (number, false));
-        for (delivery_tag, multiple) in together.into_iter().chain(single) {
+        for (delivery_tag, multiple) in batched.into_iter().chain(single) {
             encode::method(
                 out,
                 channel,
@@ -72,21 +72,23 @@ mod tests {
 
     use super::*;
 
-    fn told(confirms: &mut Confirms) -> Vec<(u64, bool, bool)> {
-        let (mut out, mut told) = (Vec::new(), Vec::new());
+    fn written_confirms(confirms: &mut Confirms) -> Vec<(u64, bool, bool)> {
+        let (mut out, mut frames) = (Vec::new(), Vec::new());
         confirms.write(&mut out, 1);
         let mut rest = &out[..];
         while let Ok(Parsed::Frame(frame, len)) = parse(rest, 4096) {
             match Expected::default().read(&frame) {
-                Ok(Part::Method(Method::BasicAck(ack))) => told.push((ack.delivery_tag, ack.multiple, true)),
+                Ok(Part::Method(Method::BasicAck(ack))) => {
+                    frames.push((ack.delivery_tag, ack.multiple, true))
+                }
                 Ok(Part::Method(Method::BasicNack(nack))) => {
-                    told.push((nack.delivery_tag, nack.multiple, false));
+                    frames.push((nack.delivery_tag, nack.multiple, false));
                 }
                 other => panic!("{other:?}"),
             }
             rest = &rest[len..];
         }
-        told
+        frames
     }
 
     #[test]
@@ -95,14 +97,20 @@ mod tests {
         (1..=6).for_each(|number| assert_eq!(confirms.next(), number));
         confirms.done(2, false);
         confirms.done(5, false);
-        assert_eq!(told(&mut confirms), [(2, false, true), (5, false, true)]);
+        assert_eq!(
+            written_confirms(&mut confirms),
+            [(2, false, true), (5, false, true)]
+        );
         confirms.done(3, true);
         confirms.done(1, false);
         confirms.done(4, false);
         confirms.done(4, false);
-        assert_eq!(told(&mut confirms), [(3, false, false), (4, true, true)]);
-        assert!(told(&mut confirms).is_empty());
+        assert_eq!(
+            written_confirms(&mut confirms),
+            [(3, false, false), (4, true, true)]
+        );
+        assert!(written_confirms(&mut confirms).is_empty());
         confirms.done(6, false);
-        assert_eq!(told(&mut confirms), [(6, false, true)]);
+        assert_eq!(written_confirms(&mut confirms), [(6, false, true)]);
     }
 }

@@ -10,10 +10,10 @@ use wire_amqp::Properties;
 use crate::connection::Connection;
 use crate::error::Refusal;
 use crate::publish::{self, Content};
-use crate::session::queue::{self, task};
+use crate::session::queue::{self, run_task};
 
 /// The largest delay, as in RabbitMQ. Messages with a value out of range are not delayed.
-const MAX_MS: i64 = u32::MAX as i64;
+const MAX_DELAY_MS: i64 = u32::MAX as i64;
 
 /// The delay in the message's `x-delay` header, if it is valid.
 pub(crate) fn delay_ms(content: &Content) -> Option<u64> {
@@ -25,7 +25,7 @@ pub(crate) fn delay_ms(content: &Content) -> Option<u64> {
     };
     u64::try_from(delay_ms)
         .ok()
-        .filter(|_| (1..=MAX_MS).contains(&delay_ms))
+        .filter(|_| (1..=MAX_DELAY_MS).contains(&delay_ms))
 }
 
 /// Publishes the message to the internal queue for its delay. It is confirmed once stored there.
@@ -39,18 +39,21 @@ pub(crate) fn publish(
     content.delay_ms = Some(delay_ms);
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let account = queue::account(connection);
-    if let Some(known) = store.queues.known_delay(&account, delay_ms) {
-        return publish::routed(connection, conn, number, content, vec![known]);
+    if let Some(known) = store.queues.find_delay_queue(&account, delay_ms) {
+        return publish::on_routed(connection, conn, number, content, vec![known]);
     }
-    let asker = queue::requester(connection, conn)?;
+    let requester = queue::requester_of(connection, conn)?;
     let work = async move {
-        let made = store.queues.delay(asker.account(), delay_ms).await;
-        made.map_err(|error| asker.refusal(&error, "amq.delay").into())
+        let created = store
+            .queues
+            .get_or_create_delay_queue(requester.account(), delay_ms)
+            .await;
+        created.map_err(|error| requester.refusal(&error, "amq.delay").into())
     };
-    task(
+    run_task(
         connection,
         (number, publish::METHOD),
         work,
-        move |connection, conn, queue| publish::routed(connection, conn, number, content, vec![queue]),
+        move |connection, conn, queue| publish::on_routed(connection, conn, number, content, vec![queue]),
     )
 }

@@ -2,31 +2,31 @@
 
 use std::rc::Rc;
 
-use mainstem_message::amqp::{Place, Stored, encode};
+use mainstem_message::amqp::{ExchangeRoute, Stored, encode};
 
 /// The header block most recently encoded for a publish.
 #[derive(Default)]
-pub(crate) struct Written(Option<Block>);
+pub(crate) struct EncodeCache(Option<Block>);
 
 struct Block {
-    place: Option<(Box<str>, Box<[u8]>)>,
+    address: Option<(Box<str>, Box<[u8]>)>,
     raw: Box<[u8]>,
     block: Rc<[u8]>,
 }
 
-impl Written {
+impl EncodeCache {
     /// A cached [`encode`].
-    pub(crate) fn block(&mut self, place: Place<'_>, raw: &[u8]) -> Rc<[u8]> {
+    pub(crate) fn block(&mut self, address: ExchangeRoute<'_>, raw: &[u8]) -> Rc<[u8]> {
         let last = self.0.as_ref().filter(|last| {
-            let of_last = last.place.as_ref().map(|(exchange, key)| (&**exchange, &**key));
-            *last.raw == *raw && of_last == place
+            let last_address = last.address.as_ref().map(|(exchange, key)| (&**exchange, &**key));
+            *last.raw == *raw && last_address == address
         });
         if let Some(last) = last {
             return Rc::clone(&last.block);
         }
-        let block: Rc<[u8]> = encode(place, raw).into();
+        let block: Rc<[u8]> = encode(address, raw).into();
         self.0 = Some(Block {
-            place: place.map(|(exchange, key)| (exchange.into(), key.into())),
+            address: address.map(|(exchange, key)| (exchange.into(), key.into())),
             raw: raw.into(),
             block: Rc::clone(&block),
         });
@@ -36,13 +36,13 @@ impl Written {
 
 /// The header block most recently decoded for a delivery.
 #[derive(Default)]
-pub(crate) struct Read {
+pub(crate) struct DecodeCache {
     queue: Box<str>,
     block: Box<[u8]>,
     stored: Option<Rc<Stored>>,
 }
 
-impl Read {
+impl DecodeCache {
     /// A cached [`Stored::read`].
     pub(crate) fn stored(&mut self, block: &[u8], queue: &str) -> Rc<Stored> {
         let is_last = *self.queue == *queue && *self.block == *block;
@@ -67,13 +67,14 @@ mod tests {
     const TRANSIENT: &[u8] = b"\x10\0\x01";
 
     #[test]
-    fn another_message_is_another_one() {
-        let (mut written, mut read) = (Written::default(), Read::default());
-        let places: [Place<'_>; 4] = [None, Some(("e", b"k")), Some(("e", b"l")), Some(("f", b"l"))];
-        for place in places {
+    fn cached_results_equal_uncached_ones() {
+        let (mut written, mut read) = (EncodeCache::default(), DecodeCache::default());
+        let addresses: [ExchangeRoute<'_>; 4] =
+            [None, Some(("e", b"k")), Some(("e", b"l")), Some(("f", b"l"))];
+        for address in addresses {
             for raw in [PERSISTENT, PERSISTENT, TRANSIENT] {
-                let block = written.block(place, raw);
-                assert_eq!(*block, *encode(place, raw));
+                let block = written.block(address, raw);
+                assert_eq!(*block, *encode(address, raw));
                 for queue in ["q", "q", "r"] {
                     assert_eq!(*read.stored(&block, queue), Stored::read(&block, queue));
                 }

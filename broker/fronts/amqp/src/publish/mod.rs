@@ -1,11 +1,11 @@
 //! `basic.publish`: assembles a message from its frames, and sends it to the queues that its exchange and routing key select.
 
 pub(crate) mod authorization;
-pub(crate) mod awaited;
 pub(crate) mod confirms;
 pub(crate) mod delayed;
 pub(crate) mod header_cache;
 pub(crate) mod outcomes;
+pub(crate) mod pending;
 pub(crate) mod replies;
 pub(crate) mod route;
 pub(crate) mod topic;
@@ -23,11 +23,11 @@ use mainstem_streams::{Published, StreamRef};
 use wire_amqp::{BasicPublish, BasicReturn, ContentHeader, MethodId, ReplyCode, ShortBytes, encode};
 
 use crate::connection::blocked;
-use crate::connection::dispatch::{Step, Then};
+use crate::connection::dispatch::{Continuation, Step};
 use crate::connection::{Connection, WithClient};
 use crate::consume::deliver::write_message;
 use crate::error::Refusal;
-use crate::publish::awaited::Awaiting;
+use crate::publish::pending::PendingKind;
 use crate::session::channel::{Channel, Mode};
 
 pub(crate) const METHOD: MethodId = MethodId {
@@ -36,11 +36,11 @@ pub(crate) const METHOD: MethodId = MethodId {
 };
 
 /// A connection may buffer this many maximum-size messages and transactions at once.
-const HELD_AT_ONCE: usize = 4;
-const LITTLE_BYTES: usize = 32 << 10;
+const MAX_BUFFERED_MESSAGES: usize = 4;
+const SMALL_MESSAGE_BYTES: usize = 32 << 10;
 
 /// Interval at which a stalled publisher rechecks a full queue.
-const STALL_CHECK: Duration = Duration::from_millis(1);
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A message being published.
 #[derive(Default)]
@@ -73,12 +73,12 @@ pub(crate) struct Content {
 
 impl Content {
     /// The number of outcomes that its confirm or commit waits for.
-    pub(crate) fn parts(&self, queues: &[StreamRef]) -> usize {
+    pub(crate) fn outcome_count(&self, queues: &[StreamRef]) -> usize {
         queues.len() + self.subjects.count()
     }
 
     /// The message's size, including the part of the body that has not arrived yet.
-    pub(crate) fn whole_bytes(&self) -> usize {
+    pub(crate) fn total_bytes(&self) -> usize {
         self.key.len() + self.properties.len() + self.body_bytes
     }
 
@@ -118,10 +118,10 @@ pub(crate) fn header(
     number: u16,
     header: &ContentHeader<'_>,
 ) -> Result<(), Refusal> {
-    let most = connection.local.front.config.load().max_message_bytes;
-    if header.body_bytes > most as u64 {
+    let max_bytes = connection.local.front.config.load().max_message_bytes;
+    if header.body_bytes > max_bytes as u64 {
         return Err(Refusal::precondition(format!(
-            "message size {} is larger than configured max size {most}",
+            "message size {} is larger than configured max size {max_bytes}",
             header.body_bytes
         )));
     }
@@ -135,33 +135,33 @@ pub(crate) fn header(
         return Err(Refusal::precondition(text));
     }
     let len = header.body_bytes as usize;
-    authorization::of_payload(connection, len)?;
-    check_held(connection, number, len)?;
-    take_in(connection, conn, number, |content| {
+    authorization::check_payload(connection, len)?;
+    check_buffer_limit(connection, number, len)?;
+    add_frame(connection, conn, number, |content| {
         encode::properties(&mut content.properties, &header.properties);
         content.user = header.properties.user_id.map(|user| user.0.into());
         content.has_headers = header.properties.headers.is_some();
         content.priority = header.properties.priority.unwrap_or_default();
         content.body_bytes = len;
-        content.body.reserve_exact(len.min(LITTLE_BYTES));
+        content.body.reserve_exact(len.min(SMALL_MESSAGE_BYTES));
     })
 }
 
 /// Limits the total buffered by a connection, since every channel could hold a message and a transaction. Skipped while the
 /// channel holds at most `SMALL_MESSAGE_BYTES`.
-fn check_held(connection: &Connection, number: u16, len: usize) -> Result<(), Refusal> {
+fn check_buffer_limit(connection: &Connection, number: u16, len: usize) -> Result<(), Refusal> {
     let config = connection.local.front.config.load();
-    let most = HELD_AT_ONCE * (config.max_message_bytes + config.max_transaction_bytes);
+    let max_bytes = MAX_BUFFERED_MESSAGES * (config.max_message_bytes + config.max_transaction_bytes);
     let is_over = connection.with_client(|client| {
         let held = client.channels.get(&number).map_or(0, Channel::held_bytes);
         let all = || client.channels.values().map(Channel::held_bytes).sum::<usize>();
-        held + len > LITTLE_BYTES && all() + len > most
+        held + len > SMALL_MESSAGE_BYTES && all() + len > max_bytes
     });
     match is_over {
         Some(true) => Err(Refusal::new(
             ReplyCode::RESOURCE_ERROR,
             format!(
-                "connection buffer limit of {most} bytes exceeded (derived from amqp.max_message and amqp.max_transaction)"
+                "connection buffer limit of {max_bytes} bytes exceeded (derived from amqp.max_message and amqp.max_transaction)"
             ),
         )),
         _ => Ok(()),
@@ -172,27 +172,27 @@ pub(crate) fn body(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
-    piece: &[u8],
+    chunk: &[u8],
 ) -> Result<(), Refusal> {
-    take_in(connection, conn, number, |content| {
-        content.body.extend_from_slice(piece)
+    add_frame(connection, conn, number, |content| {
+        content.body.extend_from_slice(chunk)
     })
 }
 
 /// Applies a content frame, and publishes the message if it is now complete.
-fn take_in(
+fn add_frame(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
-    take: impl FnOnce(&mut Content),
+    apply: impl FnOnce(&mut Content),
 ) -> Result<(), Refusal> {
-    let whole = connection.with_client(|client| {
+    let complete = connection.with_client(|client| {
         let channel = client.channels.get_mut(&number)?;
         let content = channel.content.as_mut()?;
-        take(content);
+        apply(content);
         (content.body.len() == content.body_bytes).then(|| channel.content.take())?
     });
-    match whole.flatten() {
+    match complete.flatten() {
         Some(content) => {
             check_user(connection, &content)?;
             blocked::publish(connection, conn, number, content)
@@ -219,18 +219,18 @@ fn check_user(connection: &Connection, content: &Content) -> Result<(), Refusal>
 }
 
 /// Continues after routing: adds the message to the open transaction, or sends it and registers its confirm.
-pub(crate) fn routed(
+pub(crate) fn on_routed(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
     content: Content,
     queues: Vec<StreamRef>,
 ) -> Result<(), Refusal> {
-    let most = connection.local.front.config.load().max_transaction_bytes;
+    let max_bytes = connection.local.front.config.load().max_transaction_bytes;
     let copied =
         copied_bytes(connection, &content, &queues) + content.subjects.copies.len() * content.bytes();
     check_copied(copied)?;
-    let parts = content.parts(&queues);
+    let parts = content.outcome_count(&queues);
     let mut content = Some(content);
     let awaited = connection.with_client(|client| {
         let channel = client.channels.get_mut(&number)?;
@@ -239,7 +239,7 @@ pub(crate) fn routed(
             Mode::Transaction(transaction) => {
                 let taken = content
                     .take()
-                    .map(|content| transaction.publish(content, (queues.clone(), copied), most));
+                    .map(|content| transaction.publish(content, (queues.clone(), copied), max_bytes));
                 taken.map(|taken| taken.map(|()| None))
             }
             Mode::Confirm(confirms) => {
@@ -248,8 +248,8 @@ pub(crate) fn routed(
                     return Some(Ok(Some(Err(publish))));
                 }
                 let size = (parts, content.as_ref().map_or(0, Content::bytes));
-                let waits = client.awaited.expect(number, Awaiting::Confirm(publish), size);
-                Some(Ok(Some(Ok(waits))))
+                let pending = client.pending.expect(number, PendingKind::Confirm(publish), size);
+                Some(Ok(Some(Ok(pending))))
             }
         }
     });
@@ -281,9 +281,9 @@ fn copied_bytes(connection: &Connection, content: &Content, queues: &[StreamRef]
     let Some(store) = connection.local.front.store().filter(|_| queues.len() > 1) else {
         return 0;
     };
-    let is_shared = store.streams.try_level_2().is_some();
-    let is_apart = |queue: &&StreamRef| !is_shared || store.queues.keeps_refused(queue);
-    queues.iter().filter(is_apart).count().min(queues.len() - 1) * content.bytes()
+    let is_shared = store.streams.try_format_2().is_some();
+    let needs_copy = |queue: &&StreamRef| !is_shared || store.queues.dead_letters_rejected(queue);
+    queues.iter().filter(needs_copy).count().min(queues.len() - 1) * content.bytes()
 }
 
 pub(crate) fn check_copied(bytes: usize) -> Result<(), Refusal> {
@@ -316,7 +316,7 @@ pub(crate) fn send(
     if queues.is_empty() && !content.has_receiver {
         count(&connection.local.front.state.unroutable);
         if content.is_mandatory {
-            give_back(connection, conn, number, content);
+            return_unroutable(connection, conn, number, content);
         }
     }
     let ticket = awaited.map(|number| Ticket {
@@ -329,17 +329,17 @@ pub(crate) fn send(
     for message in content.subjects.messages() {
         let is_stored = topic::publish(connection, conn, content, &message, queues, ticket);
         if let Some(awaited) = awaited.filter(|_| is_stored != Some(true)) {
-            outcomes::answered(connection, conn, awaited, is_stored.is_none());
+            outcomes::on_outcome(connection, conn, awaited, is_stored.is_none());
         }
     }
     if queues.is_empty() {
         return;
     }
     let is_direct = content.exchange.is_empty() && content.more_keys.is_empty();
-    let place = (!is_direct).then_some((&*content.exchange, &*content.key));
+    let address = (!is_direct).then_some((&*content.exchange, &*content.key));
     let headers = {
-        let mut written = connection.local.own.written.borrow_mut();
-        written.block(place, &content.properties)
+        let mut cache = connection.local.state.written.borrow_mut();
+        cache.block(address, &content.properties)
     };
     let headers = match content.delay_ms {
         Some(delay_ms) => delayed(&headers, delay_ms).into(),
@@ -350,23 +350,23 @@ pub(crate) fn send(
     let headers: Rc<[u8]> = match store
         .as_ref()
         .filter(|_| !content.more_keys.is_empty())
-        .and_then(|store| store.streams.try_level_5())
+        .and_then(|store| store.streams.try_format_5())
     {
         Some(_) => {
             let (cc, bcc) = content.more_keys.split_at(content.cc_count);
-            mainstem_message::with_more_keys(&headers, cc, bcc).into()
+            mainstem_message::with_cc_keys(&headers, cc, bcc).into()
         }
         None => headers,
     };
 
-    let level = store
+    let format = store
         .as_ref()
         .filter(|_| queues.len() > 1)
-        .and_then(|store| store.streams.try_level_2());
-    let id = connection.facts.message_id();
-    let sharing = level
+        .and_then(|store| store.streams.try_format_2());
+    let id = connection.info.message_id();
+    let sharing = format
         .zip(store.as_ref())
-        .map(|(level, store)| store.share(&mut connection.local.own.batch.borrow_mut(), level, &id));
+        .map(|(format, store)| store.share(&mut connection.local.state.batch.borrow_mut(), format, &id));
     for stream in queues {
         let subject = subject_by_priority(streams, stream, content.priority).into_bytes();
         let mut message = mainstem_queues::record(
@@ -377,19 +377,22 @@ pub(crate) fn send(
             &content.body,
         );
         message.conditions.msg_id = &id;
-        if let Some(store) = store.as_ref().filter(|store| store.queues.keeps_refused(stream)) {
+        if let Some(store) = store
+            .as_ref()
+            .filter(|store| store.queues.dead_letters_rejected(stream))
+        {
             let node = Arc::clone(&store.node);
-            let tell = move |outcomes: &mut dyn Iterator<Item = Published<'_>>| {
+            let on_published = move |outcomes: &mut dyn Iterator<Item = Published<'_>>| {
                 outcomes::published(&node, outcomes);
             };
             store
                 .queues
-                .offer(&store.runtime, (stream, &message, ticket), tell);
+                .publish_or_dead_letter(&store.runtime, (stream, &message, ticket), on_published);
             continue;
         }
         let bytes = subject.len() + headers.len() + content.body.len();
         let refused = {
-            let mut batch = connection.local.own.batch.borrow_mut();
+            let mut batch = connection.local.state.batch.borrow_mut();
             match batch.to(stream, 1, bytes) {
                 Ok(mut publishing) => {
                     publishing.push_shared(sharing, &message, ticket);
@@ -404,25 +407,25 @@ pub(crate) fn send(
                 connection.label(conn)
             );
             if let Some(awaited) = awaited {
-                outcomes::answered(connection, conn, awaited, true);
+                outcomes::on_outcome(connection, conn, awaited, true);
             }
         }
     }
     if let Some(full) = queues.iter().find(|stream| stream.is_full()).cloned() {
         connection.session.borrow_mut().step = Some(Step::new(async move {
             while full.is_full() {
-                tokio::time::sleep(STALL_CHECK).await;
+                tokio::time::sleep(STALL_POLL_INTERVAL).await;
             }
-            let then: Then = Box::new(|_, _| Ok(()));
+            let then: Continuation = Box::new(|_, _| Ok(()));
             then
         }));
     }
 }
 
 /// Sends `basic.return` for an unroutable mandatory message.
-fn give_back(connection: &Connection, conn: &Rc<Conn>, number: u16, content: &Content) {
+fn return_unroutable(connection: &Connection, conn: &Rc<Conn>, number: u16, content: &Content) {
     let max_frame_bytes = connection.with_client(|client| client.max_frame_bytes);
-    let carrier = BasicReturn {
+    let method = BasicReturn {
         reply_code: ReplyCode::NO_ROUTE as u16,
         reply_text: ReplyCode::NO_ROUTE.name(),
         exchange: ShortBytes(content.exchange.as_bytes()),
@@ -432,7 +435,7 @@ fn give_back(connection: &Connection, conn: &Rc<Conn>, number: u16, content: &Co
         let message = (&content.properties[..], &content.body[..]);
         write_message(
             out,
-            (number, carrier.into()),
+            (number, method.into()),
             message,
             max_frame_bytes.unwrap_or_default(),
         );

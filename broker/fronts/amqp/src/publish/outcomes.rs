@@ -4,25 +4,25 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::{Conn, Node};
-use mainstem_queues::{Outcome, tell_workers};
+use mainstem_queues::{Outcome, notify_workers};
 use mainstem_streams::Published;
 use wire_amqp::TxCommitOk;
 
-use crate::connection::{Connection, Local, WithClient, say};
+use crate::connection::{Connection, Local, WithClient, send_method};
 use crate::error::Refusal;
-use crate::publish::awaited::Awaiting;
+use crate::publish::pending::PendingKind;
 use crate::session::channel::{self, Mode};
 use crate::session::transactions;
 
 /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published) for this frontend's publishes.
 pub fn published(node: &Arc<Node>, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
-    tell_workers(node, outcomes, tell);
+    notify_workers(node, outcomes, handle_on_worker);
 }
 
-fn tell(told: Vec<Outcome>) {
+fn handle_on_worker(outcomes: Vec<Outcome>) {
     let Some(local) = Local::current() else { return };
     let mut conns = Vec::new();
-    for (ticket, error) in told {
+    for (ticket, error) in outcomes {
         let Some(pair) = local.pair(ticket.conn) else {
             continue;
         };
@@ -32,7 +32,7 @@ fn tell(told: Vec<Outcome>) {
                 pair.connection.label(&pair.conn)
             );
         }
-        answered(&pair.connection, &pair.conn, ticket.number, error.is_some());
+        on_outcome(&pair.connection, &pair.conn, ticket.number, error.is_some());
         if conns.last() != Some(&ticket.conn) {
             conns.push(ticket.conn);
         }
@@ -40,16 +40,16 @@ fn tell(told: Vec<Outcome>) {
     conns.sort_unstable();
     conns.dedup();
     for pair in conns.into_iter().filter_map(|conn| local.pair(conn)) {
-        channel::confirm(&pair.connection, &pair.conn);
+        channel::flush_confirms(&pair.connection, &pair.conn);
         pair.connection.wake();
     }
 }
 
 /// Records one outcome of a pending publish or commit, and completes it if that was the last.
-pub(crate) fn answered(connection: &Connection, conn: &Rc<Conn>, number: u64, is_failed: bool) {
+pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, number: u64, is_failed: bool) {
     let done = connection.with_client(|client| {
-        let done = client.awaited.answered(number, is_failed)?;
-        if let Awaiting::Confirm(publish) = done.what
+        let done = client.pending.on_outcome(number, is_failed)?;
+        if let PendingKind::Confirm(publish) = done.kind
             && let Some(channel) = client.channels.get_mut(&done.channel)
             && let Mode::Confirm(confirms) = &mut channel.mode
         {
@@ -57,7 +57,7 @@ pub(crate) fn answered(connection: &Connection, conn: &Rc<Conn>, number: u64, is
         }
         Some(done)
     });
-    let Some(done) = done.flatten().filter(|done| done.what == Awaiting::Commit) else {
+    let Some(done) = done.flatten().filter(|done| done.kind == PendingKind::Commit) else {
         return;
     };
     if done.is_failed {
@@ -66,7 +66,7 @@ pub(crate) fn answered(connection: &Connection, conn: &Rc<Conn>, number: u64, is
             connection.close(reason);
         }
     } else {
-        say(connection, conn, done.channel, TxCommitOk {});
+        send_method(connection, conn, done.channel, TxCommitOk {});
     }
     connection.wake();
 }

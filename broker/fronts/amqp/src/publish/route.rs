@@ -14,7 +14,7 @@ use crate::connection::{Connection, WithClient};
 use crate::error::Refusal;
 use crate::publish::{self, Content};
 use crate::publish::{authorization, delayed, replies, topic};
-use crate::session::queue::{self, task};
+use crate::session::queue::{self, run_task};
 
 /// Headers with additional routing keys. `BCC` is removed before delivery.
 const CC: &str = "CC";
@@ -29,35 +29,35 @@ pub(crate) fn publish(
     number: u16,
     mut content: Content,
 ) -> Result<(), Refusal> {
-    replies::name_sender(conn, number, &mut content)?;
+    replies::set_reply_address(conn, number, &mut content)?;
     replies::resolve_subject(&mut content);
     if content.exchange.is_empty() && replies::is_reply(&content.key) {
-        return replies::answer(connection, conn, number, &content);
+        return replies::publish_reply(connection, conn, number, &content);
     }
     if content.has_headers {
         content.more_keys = more_keys(&mut content)?;
     }
-    if let Err(refusal) = authorization::of_publish(connection, &content) {
+    if let Err(refusal) = authorization::check_publish(connection, &content) {
         if !authorization::admit_response(conn, &content) {
             return Err(refusal);
         }
         content.is_response = true;
     }
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let needs_4 = has_long_headers(&content) && store.streams.try_level_4().is_none();
-    let wants_5 = !content.more_keys.is_empty() && store.streams.try_level_5().is_none();
-    if !needs_4 && !wants_5 {
+    let needs_format_4 = has_long_headers(&content) && store.streams.try_format_4().is_none();
+    let wants_format_5 = !content.more_keys.is_empty() && store.streams.try_format_5().is_none();
+    if !needs_format_4 && !wants_format_5 {
         return route(connection, conn, number, content, store);
     }
     let work = async move {
-        if wants_5 {
+        if wants_format_5 {
             // Without format 5, the `CC` and `BCC` keys are not stored.
-            let _ = store.streams.level_5().await;
+            let _ = store.streams.require_format_5().await;
         }
-        if !needs_4 {
+        if !needs_format_4 {
             return Ok(store);
         }
-        match store.streams.level_4().await {
+        match store.streams.require_format_4().await {
             Ok(Some(_)) => Ok(store),
             Ok(None) => Err(Refusal::precondition(
                 "headers over 64 KiB require all nodes to be upgraded",
@@ -68,7 +68,7 @@ pub(crate) fn publish(
             )),
         }
     };
-    task(
+    run_task(
         connection,
         (number, publish::METHOD),
         work,
@@ -77,10 +77,10 @@ pub(crate) fn publish(
 }
 
 fn has_long_headers(content: &Content) -> bool {
-    let place = Some((&*content.exchange, &*content.key));
+    let address = Some((&*content.exchange, &*content.key));
     // Percent-encoding and the base64 copy together take less than five bytes per byte.
     content.properties.len() > MAX_SHORT_BLOCK_BYTES / 5
-        && mainstem_message::amqp::encode(place, &content.properties).len() > MAX_SHORT_BLOCK_BYTES
+        && mainstem_message::amqp::encode(address, &content.properties).len() > MAX_SHORT_BLOCK_BYTES
 }
 
 fn route(
@@ -104,7 +104,7 @@ fn route(
                 connection.with_client(|client| client.topology = Some(Arc::clone(&topology)));
                 by_exchange(connection, conn, number, content, &topology)
             };
-            task(connection, (number, publish::METHOD), work, then)
+            run_task(connection, (number, publish::METHOD), work, then)
         }
     }
 }
@@ -176,7 +176,7 @@ fn by_exchange(
         );
         return Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text));
     }
-    if topology.delays(&content.exchange)
+    if topology.is_delayed(&content.exchange)
         && let Some(delay_ms) = delayed::delay_ms(&content)
     {
         return delayed::publish(connection, conn, number, content, delay_ms);
@@ -211,7 +211,7 @@ fn by_exchange(
                 })?;
                 Ok((content, (store, names)))
             };
-            task(
+            run_task(
                 connection,
                 (number, publish::METHOD),
                 work,
@@ -228,7 +228,7 @@ fn by_exchange(
             let then = move |connection: &Connection, conn: &Rc<Conn>, topology: Arc<Topology>| {
                 by_exchange(connection, conn, number, content, &topology)
             };
-            task(connection, (number, publish::METHOD), work, then)
+            run_task(connection, (number, publish::METHOD), work, then)
         }
         Err(refusal) => Err(operations::refused(&refusal, &vhost()).into()),
     }
@@ -256,14 +256,14 @@ fn to_queues(
     // In a cluster, another node may have just created a missing queue.
     missing.retain(|_| store.streams.is_clustered());
     // Storing one message for several queues needs format 2, which the first such message activates.
-    let steps_up = queues.len() + missing.len() > 1 && store.streams.try_level_2().is_none();
-    if missing.is_empty() && !steps_up {
+    let activates_format_2 = queues.len() + missing.len() > 1 && store.streams.try_format_2().is_none();
+    if missing.is_empty() && !activates_format_2 {
         return topic::find_receivers(connection, conn, number, content, queues);
     }
     let work = async move {
-        if steps_up {
+        if activates_format_2 {
             // Without format 2, each queue gets its own copy.
-            let _ = store.streams.level_2().await;
+            let _ = store.streams.require_format_2().await;
         }
         for stream in &missing {
             match store.streams.look_up(&account, stream).await {
@@ -277,7 +277,7 @@ fn to_queues(
         }
         Ok(queues)
     };
-    task(
+    run_task(
         connection,
         (number, publish::METHOD),
         work,

@@ -12,7 +12,7 @@ use wire_amqp::ReplyCode;
 use crate::connection::{Connection, WithClient};
 use crate::error::Refusal;
 use crate::publish::{self, Content};
-use crate::session::queue::task;
+use crate::session::queue::run_task;
 
 pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
     connection.with_client(|client| {
@@ -67,15 +67,17 @@ pub(crate) fn find_receivers(
                 content.has_receiver = find_receiver(&routes, &content).await?;
                 Ok(content)
             };
-            return task(
+            return run_task(
                 connection,
                 (number, publish::METHOD),
                 work,
-                move |connection, conn, content| publish::routed(connection, conn, number, content, queues),
+                move |connection, conn, content| {
+                    publish::on_routed(connection, conn, number, content, queues)
+                },
             );
         }
     }
-    publish::routed(connection, conn, number, content, queues)
+    publish::on_routed(connection, conn, number, content, queues)
 }
 
 /// Publishes to all receivers except the message's `queues`. Returns whether the message is being stored, or `None` if the
@@ -100,7 +102,7 @@ pub(crate) fn publish(
     let message = Message {
         headers: &mainstem_message::amqp::encode(None, &content.properties),
         payload: &content.body,
-        id: &topics::message_id(&connection.facts.message_id(), message),
+        id: &topics::message_id(&connection.info.message_id(), message),
         // A mandatory message is not returned if a session matches, so that session must get it.
         at_least_once: ack.is_some() || content.is_mandatory,
         exclude: &queues.iter().map(StreamRef::id).collect::<Vec<_>>(),

@@ -12,7 +12,7 @@ use wire_amqp::{
 };
 
 use crate::connection::methods;
-use crate::connection::{Connection, WithClient, say};
+use crate::connection::{Connection, WithClient, send_method};
 use crate::consume::deliver;
 use crate::error::{CloseReason, Refusal};
 use crate::publish::confirms::Confirms;
@@ -33,7 +33,7 @@ pub(crate) struct Channel {
     /// The time from which `prefetch` also applies to running consumers.
     pub(crate) resize_at: Option<Instant>,
     /// The prefetch count shared by all of the channel's consumers. 0 means unlimited.
-    pub(crate) whole_prefetch: u32,
+    pub(crate) global_prefetch: u32,
     pub(crate) last_tag: u64,
     /// Unacknowledged deliveries by tag: the reader, and the delivery's number in that reader.
     pub(crate) unacked: BTreeMap<u64, (u32, u64)>,
@@ -58,15 +58,15 @@ pub(crate) enum Mode {
 
 impl Channel {
     /// Whether the shared prefetch allows another unacknowledged delivery.
-    pub(crate) fn has_room(&self) -> bool {
-        self.room() > 0
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.free_capacity() > 0
     }
 
     /// Number of further deliveries that the shared prefetch allows.
-    pub(crate) fn room(&self) -> usize {
-        match self.whole_prefetch {
+    pub(crate) fn free_capacity(&self) -> usize {
+        match self.global_prefetch {
             0 => usize::MAX,
-            most => (most as usize).saturating_sub(self.unacked.len()),
+            max => (max as usize).saturating_sub(self.unacked.len()),
         }
     }
 
@@ -76,15 +76,15 @@ impl Channel {
             - self
                 .content
                 .as_ref()
-                .map_or(0, |content| content.whole_bytes().saturating_sub(content.bytes()))
+                .map_or(0, |content| content.total_bytes().saturating_sub(content.bytes()))
     }
 
     /// Size of the partly received message and the open transaction.
     pub(crate) fn held_bytes(&self) -> usize {
-        let coming = self.content.as_ref().map_or(0, Content::whole_bytes);
+        let incoming = self.content.as_ref().map_or(0, Content::total_bytes);
         match &self.mode {
-            Mode::Transaction(transaction) => coming + transaction.bytes(),
-            _ => coming,
+            Mode::Transaction(transaction) => incoming + transaction.bytes(),
+            _ => incoming,
         }
     }
 }
@@ -94,66 +94,70 @@ impl Channel {
     clippy::large_enum_variant,
     reason = "there is one at a time, and not for long"
 )]
-enum Turn<'a> {
+enum FrameAction<'a> {
     Part(Part<'a>),
     Open,
     /// The client confirmed the broker's `channel.close`.
-    Ended,
+    CloseConfirmed,
     /// The client's `channel.close` crossed the broker's.
-    BothEnd,
-    Nothing,
+    SimultaneousClose,
+    Ignore,
 }
 
 /// Handles a frame of a channel other than 0.
-pub(crate) fn frame(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<(), CloseReason> {
+pub(crate) fn handle_frame(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+) -> Result<(), CloseReason> {
     let number = frame.channel;
-    let turn = connection.with_client(|client| turn(client.channels.get_mut(&number), frame));
-    match turn.unwrap_or(Ok(Turn::Nothing))? {
-        Turn::Nothing => Ok(()),
-        Turn::Open => open(connection, conn, number),
-        Turn::Ended => {
+    let action = connection.with_client(|client| classify(client.channels.get_mut(&number), frame));
+    match action.unwrap_or(Ok(FrameAction::Ignore))? {
+        FrameAction::Ignore => Ok(()),
+        FrameAction::Open => open(connection, conn, number),
+        FrameAction::CloseConfirmed => {
             connection.with_client(|client| client.channels.remove(&number));
             Ok(())
         }
-        Turn::BothEnd => {
-            say(connection, conn, number, ChannelCloseOk {});
+        FrameAction::SimultaneousClose => {
+            send_method(connection, conn, number, ChannelCloseOk {});
             Ok(())
         }
-        Turn::Part(part) => {
+        FrameAction::Part(part) => {
             let method = match &part {
                 Part::Method(method) => method.id(),
                 _ => publish::METHOD,
             };
-            let done = match part {
-                Part::Method(method) => methods::method(connection, conn, number, &method),
+            let result = match part {
+                Part::Method(method) => methods::handle_method(connection, conn, number, &method),
                 Part::Header(header) => publish::header(connection, conn, number, &header),
-                Part::Body(piece) => publish::body(connection, conn, number, piece),
+                Part::Body(chunk) => publish::body(connection, conn, number, chunk),
             };
-            done.or_else(|refusal| refuse(connection, conn, number, refusal, method))
+            result.or_else(|refusal| refuse(connection, conn, number, refusal, method))
         }
     }
 }
 
-fn turn<'a>(channel: Option<&mut Channel>, frame: &Frame<'a>) -> Result<Turn<'a>, CloseReason> {
+fn classify<'a>(channel: Option<&mut Channel>, frame: &Frame<'a>) -> Result<FrameAction<'a>, CloseReason> {
     let Some(channel) = channel else {
         return match Expected::Method.read(frame)? {
-            Part::Method(Method::ChannelOpen(_)) => Ok(Turn::Open),
+            Part::Method(Method::ChannelOpen(_)) => Ok(FrameAction::Open),
             // A late confirmation after both sides closed the channel at once.
-            Part::Method(Method::ChannelCloseOk(_)) => Ok(Turn::Nothing),
+            Part::Method(Method::ChannelCloseOk(_)) => Ok(FrameAction::Ignore),
             Part::Method(method) => {
                 let refusal = Refusal::new(ReplyCode::CHANNEL_ERROR, "expected 'channel.open'");
-                Err(refusal.of(method.id()))
+                Err(refusal.close_connection(method.id()))
             }
-            _ => Ok(Turn::Nothing),
+            _ => Ok(FrameAction::Ignore),
         };
     };
     if !channel.is_closing {
-        return Ok(Turn::Part(channel.expected.read(frame)?));
+        return Ok(FrameAction::Part(channel.expected.read(frame)?));
     }
     match Expected::Method.read(frame) {
-        Ok(Part::Method(Method::ChannelCloseOk(_))) => Ok(Turn::Ended),
-        Ok(Part::Method(Method::ChannelClose(_))) => Ok(Turn::BothEnd),
-        _ => Ok(Turn::Nothing),
+        Ok(Part::Method(Method::ChannelCloseOk(_))) => Ok(FrameAction::CloseConfirmed),
+        Ok(Part::Method(Method::ChannelClose(_))) => Ok(FrameAction::SimultaneousClose),
+        _ => Ok(FrameAction::Ignore),
     }
 }
 
@@ -170,12 +174,12 @@ fn open(connection: &Connection, conn: &Rc<Conn>, number: u16) -> Result<(), Clo
         None
     });
     match refused.flatten() {
-        Some(refusal) => Err(refusal.of(MethodId {
+        Some(refusal) => Err(refusal.close_connection(MethodId {
             class: 20,
             method: 10,
         })),
         None => {
-            say(connection, conn, number, ChannelOpenOk { channel_id: b"" });
+            send_method(connection, conn, number, ChannelOpenOk { channel_id: b"" });
             Ok(())
         }
     }
@@ -188,7 +192,7 @@ pub(crate) fn flow(
     active: bool,
 ) -> Result<(), Refusal> {
     match active {
-        true => say(connection, conn, number, ChannelFlowOk { active }),
+        true => send_method(connection, conn, number, ChannelFlowOk { active }),
         false => return Err(Refusal::not_implemented("active=false")),
     }
     Ok(())
@@ -196,9 +200,9 @@ pub(crate) fn flow(
 
 /// Handles `channel.close`.
 pub(crate) fn close(connection: &Connection, conn: &Rc<Conn>, number: u16) {
-    leave(connection, conn, number);
+    release(connection, conn, number);
     connection.with_client(|client| client.channels.remove(&number));
-    say(connection, conn, number, ChannelCloseOk {});
+    send_method(connection, conn, number, ChannelCloseOk {});
 }
 
 /// Closes the channel, or returns a connection error, depending on the refusal's code.
@@ -210,11 +214,11 @@ pub(crate) fn refuse(
     method: MethodId,
 ) -> Result<(), CloseReason> {
     if refusal.code.closes() != Some(wire_amqp::Scope::Channel) {
-        return Err(refusal.of(method));
+        return Err(refusal.close_connection(method));
     }
     count(&connection.local.front.state.channel_errors);
     tracing::info!("{} - channel {number} closed: {refusal}", connection.label(conn));
-    leave(connection, conn, number);
+    release(connection, conn, number);
     connection.with_client(|client| {
         let channel = Channel {
             is_closing: true,
@@ -223,7 +227,7 @@ pub(crate) fn refuse(
         client.channels.insert(number, channel);
     });
     // An embedded client chooses an HTTP status by the code, which must therefore tell it to retry.
-    let code = if refusal.is_transient && connection.facts.embedded.is_some() {
+    let code = if refusal.is_transient && connection.info.embedded.is_some() {
         ReplyCode::RESOURCE_ERROR
     } else {
         refusal.code
@@ -234,14 +238,14 @@ pub(crate) fn refuse(
         class_id: method.class,
         method_id: method.method,
     };
-    say(connection, conn, number, close);
+    send_method(connection, conn, number, close);
     Ok(())
 }
 
 /// Requeues the channel's unacknowledged messages, ends its readers and drops its pending operations.
-fn leave(connection: &Connection, conn: &Rc<Conn>, number: u16) {
+fn release(connection: &Connection, conn: &Rc<Conn>, number: u16) {
     let readers = connection.with_client(|client| {
-        client.awaited.forget(number);
+        client.pending.remove_channel(number);
         let mut out = Vec::new();
         if let Some(channel) = client.channels.get_mut(&number)
             && let Mode::Confirm(confirms) = &mut channel.mode
@@ -249,11 +253,14 @@ fn leave(connection: &Connection, conn: &Rc<Conn>, number: u16) {
             // Send the known confirms before the channel closes.
             confirms.write(&mut out, number);
         }
-        let of_channel = client
+        let channel_readers = client
             .readers
             .iter()
             .filter(|(_, reader)| reader.channel == number);
-        (of_channel.map(|(&reader, _)| reader).collect::<Vec<_>>(), out)
+        (
+            channel_readers.map(|(&reader, _)| reader).collect::<Vec<_>>(),
+            out,
+        )
     });
     let (readers, out) = readers.unwrap_or_default();
     if !out.is_empty() {
@@ -267,8 +274,8 @@ fn leave(connection: &Connection, conn: &Rc<Conn>, number: u16) {
 }
 
 /// Sends the due publisher confirms of all channels.
-pub(crate) fn confirm(connection: &Connection, conn: &Rc<Conn>) {
-    let told = connection.with_client(|client| {
+pub(crate) fn flush_confirms(connection: &Connection, conn: &Rc<Conn>) {
+    let frames = connection.with_client(|client| {
         let mut out = Vec::new();
         for (&number, channel) in &mut client.channels {
             if let Mode::Confirm(confirms) = &mut channel.mode {
@@ -277,10 +284,10 @@ pub(crate) fn confirm(connection: &Connection, conn: &Rc<Conn>) {
         }
         out
     });
-    if let Some(told) = told.filter(|told| !told.is_empty()) {
+    if let Some(frames) = frames.filter(|frames| !frames.is_empty()) {
         connection
             .local
             .worker
-            .enqueue(conn, |out| out.extend_from_slice(&told));
+            .enqueue(conn, |out| out.extend_from_slice(&frames));
     }
 }

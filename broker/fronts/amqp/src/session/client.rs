@@ -10,8 +10,8 @@ use mainstem_exchanges::Topology;
 use mainstem_routing::Routes;
 
 use crate::consume::deliver::Reader;
-use crate::consume::get::Getting;
-use crate::publish::awaited::Awaited;
+use crate::consume::get::PendingGet;
+use crate::publish::pending::PendingOperations;
 use crate::session::channel::Channel;
 
 pub(crate) struct Client {
@@ -21,15 +21,15 @@ pub(crate) struct Client {
     pub(crate) max_frame_bytes: usize,
     pub(crate) max_channels: u16,
     /// Whether the client supports `consumer_cancel_notify`.
-    pub(crate) hears_cancel: bool,
+    pub(crate) supports_cancel: bool,
     /// Whether the client supports `connection.blocked`.
-    pub(crate) hears_blocked: bool,
+    pub(crate) supports_blocked: bool,
     pub(crate) channels: BTreeMap<u16, Channel>,
     /// The readers of all channels, by connection-wide number.
     pub(crate) readers: Readers<Reader>,
     /// Publishes and transactions that wait for their outcomes.
-    pub(crate) awaited: Awaited,
-    pub(crate) getting: Option<Getting>,
+    pub(crate) pending: PendingOperations,
+    pub(crate) pending_get: Option<PendingGet>,
     /// The account's exchanges, cached on first use.
     pub(crate) topology: Option<Arc<Topology>>,
     pub(crate) routes: Option<Arc<Routes>>,
@@ -41,8 +41,8 @@ pub(crate) struct Client {
 #[derive(Clone)]
 pub(crate) struct Tuned {
     pub(crate) principal: Principal,
-    pub(crate) hears_cancel: bool,
-    pub(crate) hears_blocked: bool,
+    pub(crate) supports_cancel: bool,
+    pub(crate) supports_blocked: bool,
     pub(crate) max_channels: u16,
     pub(crate) max_frame_bytes: usize,
     pub(crate) heartbeat: Option<Duration>,
@@ -55,12 +55,12 @@ impl Client {
             vhost: vhost.into(),
             max_frame_bytes: tuned.max_frame_bytes,
             max_channels: tuned.max_channels,
-            hears_cancel: tuned.hears_cancel,
-            hears_blocked: tuned.hears_blocked,
+            supports_cancel: tuned.supports_cancel,
+            supports_blocked: tuned.supports_blocked,
             channels: BTreeMap::new(),
             readers: Readers::default(),
-            awaited: Awaited::default(),
-            getting: None,
+            pending: PendingOperations::default(),
+            pending_get: None,
             topology: None,
             routes: None,
             exclusive: Vec::new(),
@@ -69,6 +69,6 @@ impl Client {
 
     /// Whether the connection's next frames must wait.
     pub(crate) fn is_busy(&self) -> bool {
-        self.getting.is_some() || self.awaited.holds_up()
+        self.pending_get.is_some() || self.pending.should_pause()
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mainstem_core::Conn;
 use mainstem_exchanges::{Destination, Exchange, Link};
-use mainstem_queues::operations::{Asker, topology};
+use mainstem_queues::operations::{QueueRequester, topology};
 use mainstem_queues::{Backend, QueueError, permissions};
 use wire_amqp::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete, ExchangeDeleteOk,
@@ -13,27 +13,27 @@ use wire_amqp::{
     ReplyCode, Table,
 };
 
-use crate::connection::{Connection, WithClient, say};
+use crate::connection::{Connection, WithClient, send_method};
 use crate::error::Refusal;
-use crate::session::queue::{self, task};
+use crate::session::queue::{self, run_task};
 
 /// Runs a change to exchanges or bindings, and sends `response` once every node routes by it.
 fn change<W>(
     connection: &Connection,
     conn: &Rc<Conn>,
     (number, method): (u16, MethodId),
-    work: impl FnOnce(Arc<Backend>, Asker) -> W,
-    answer: Option<Method<'static>>,
+    work: impl FnOnce(Arc<Backend>, QueueRequester) -> W,
+    response: Option<Method<'static>>,
 ) -> Result<(), Refusal>
 where
     W: Future<Output = Result<(), Refusal>> + Send + 'static,
 {
-    let asker = queue::requester(connection, conn)?;
+    let requester = queue::requester_of(connection, conn)?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let work = work(store, asker);
-    task(connection, (number, method), work, move |connection, conn, ()| {
-        if let Some(answer) = answer {
-            say(connection, conn, number, answer);
+    let work = work(store, requester);
+    run_task(connection, (number, method), work, move |connection, conn, ()| {
+        if let Some(response) = response {
+            send_method(connection, conn, number, response);
         }
         Ok(())
     })
@@ -65,30 +65,34 @@ pub(crate) fn declare(
         internal: declare.internal,
         ..Exchange::new(declare.kind, &declare.arguments)
     };
-    let work = async move |store: Arc<Backend>, asker: Asker| {
-        let topology = topology(&store, asker.account()).await?;
+    let work = async move |store: Arc<Backend>, requester: QueueRequester| {
+        let topology = topology(&store, requester.account()).await?;
         if topology.exchange(&name).is_ok_and(|known| known.auto_delete) {
             // Its last binding may belong to a queue that is being deleted.
-            store.queues.departures.wait(asker.account(), None).await;
-            self::topology(&store, asker.account()).await?;
+            store
+                .queues
+                .pending_deletions
+                .wait(requester.account(), None)
+                .await;
+            self::topology(&store, requester.account()).await?;
         }
-        let done = match is_passive {
+        let result = match is_passive {
             true => topology.exchange(&name).map(drop).map_err(QueueError::from),
             false => {
                 store
                     .queues
-                    .declare_exchange(&asker.principal, &name, &exchange)
+                    .declare_exchange(&requester.principal, &name, &exchange)
                     .await
             }
         };
-        done.map_err(|error| {
+        result.map_err(|error| {
             let current = topology.exchange(&name).ok();
-            differs(&error, &asker.vhost, (&exchange, current))
-                .unwrap_or_else(|| asker.refusal(&error, &name).into())
+            declaration_error(&error, &requester.vhost, (&exchange, current))
+                .unwrap_or_else(|| requester.refusal(&error, &name).into())
         })
     };
-    let answer = (!declare.no_wait).then_some(ExchangeDeclareOk {}.into());
-    change(connection, conn, (number, method), work, answer)
+    let response = (!declare.no_wait).then_some(ExchangeDeclareOk {}.into());
+    change(connection, conn, (number, method), work, response)
 }
 
 pub(crate) fn delete(
@@ -100,69 +104,69 @@ pub(crate) fn delete(
 ) -> Result<(), Refusal> {
     check_not_default(delete.exchange)?;
     let (name, if_unused): (Box<str>, _) = (delete.exchange.into(), delete.if_unused);
-    let work = async move |store: Arc<Backend>, asker: Asker| {
+    let work = async move |store: Arc<Backend>, requester: QueueRequester| {
         let deleted = store
             .queues
-            .delete_exchange(&asker.principal, &name, if_unused)
+            .delete_exchange(&requester.principal, &name, if_unused)
             .await;
-        deleted.map_err(|error| asker.refusal(&error, &name).into())
+        deleted.map_err(|error| requester.refusal(&error, &name).into())
     };
-    let answer = (!delete.no_wait).then_some(ExchangeDeleteOk {}.into());
-    change(connection, conn, (number, method), work, answer)
+    let response = (!delete.no_wait).then_some(ExchangeDeleteOk {}.into());
+    change(connection, conn, (number, method), work, response)
 }
 
 /// A binding to add or remove.
-struct Wanted {
+struct BindingChange {
     source: Box<str>,
     destination: Box<str>,
     leads_to_exchange: bool,
     key: Box<[u8]>,
     arguments: Box<[u8]>,
     /// True to add the binding, false to remove it.
-    is_made: bool,
+    is_bind: bool,
 }
 
 /// Adds or removes a binding.
 async fn change_binding(
     store: &Backend,
-    asker: &Asker,
+    requester: &QueueRequester,
     link: Link<'_>,
     arguments: &Table<'_>,
-    is_made: bool,
+    is_bind: bool,
 ) -> Result<(), Refusal> {
     if let Destination::Queue(queue) = link.destination {
-        let rule = if is_made {
+        let rule = if is_bind {
             permissions::bind
         } else {
             permissions::unbind
         };
-        asker.check(|who| rule(who, link))?;
+        requester.check(|principal| rule(principal, link))?;
         // It must exist to be bound, and not be exclusive to another connection.
-        match asker.find(store, queue).await {
-            Err(refusal) if !is_made && refusal.code == ReplyCode::NOT_FOUND => {}
+        match requester.find(store, queue).await {
+            Err(refusal) if !is_bind && refusal.code == ReplyCode::NOT_FOUND => {}
             found => drop(found?),
         }
     }
-    let changed = match is_made {
-        true => store.queues.bind(&asker.principal, link, arguments).await,
-        false => store.queues.unbind(&asker.principal, link, arguments).await,
+    let changed = match is_bind {
+        true => store.queues.bind(&requester.principal, link, arguments).await,
+        false => store.queues.unbind(&requester.principal, link, arguments).await,
     };
-    changed.map_err(|error| asker.refusal(&error, link.source).into())
+    changed.map_err(|error| requester.refusal(&error, link.source).into())
 }
 
-impl Wanted {
+impl BindingChange {
     fn run(
         self,
         connection: &Connection,
         conn: &Rc<Conn>,
-        place: (u16, MethodId),
-        answer: Option<Method<'static>>,
+        origin: (u16, MethodId),
+        response: Option<Method<'static>>,
     ) -> Result<(), Refusal> {
         check_not_default(&self.source)?;
         if self.leads_to_exchange {
             check_not_default(&self.destination)?;
         }
-        let work = move |store: Arc<Backend>, asker: Asker| async move {
+        let work = move |store: Arc<Backend>, requester: QueueRequester| async move {
             let destination = match self.leads_to_exchange {
                 true => Destination::Exchange(&self.destination),
                 false => Destination::Queue(&self.destination),
@@ -173,9 +177,9 @@ impl Wanted {
                 key: Some(&self.key),
             };
             let arguments = Table::new(&self.arguments).unwrap_or_default();
-            change_binding(&store, &asker, link, &arguments, self.is_made).await
+            change_binding(&store, &requester, link, &arguments, self.is_bind).await
         };
-        change(connection, conn, place, work, answer)
+        change(connection, conn, origin, work, response)
     }
 }
 
@@ -195,16 +199,16 @@ pub(crate) fn bind_queue(
     bind: &QueueBind<'_>,
     method: MethodId,
 ) -> Result<(), Refusal> {
-    let wanted = Wanted {
+    let binding = BindingChange {
         source: bind.exchange.into(),
         destination: queue::name_of(connection, number, bind.queue)?,
         leads_to_exchange: false,
         key: key_of(connection, number, bind.queue, bind.routing_key.as_bytes()),
         arguments: bind.arguments.as_bytes().into(),
-        is_made: true,
+        is_bind: true,
     };
-    let answer = (!bind.no_wait).then_some(QueueBindOk {}.into());
-    wanted.run(connection, conn, (number, method), answer)
+    let response = (!bind.no_wait).then_some(QueueBindOk {}.into());
+    binding.run(connection, conn, (number, method), response)
 }
 
 pub(crate) fn unbind_queue(
@@ -214,15 +218,15 @@ pub(crate) fn unbind_queue(
     unbind: &QueueUnbind<'_>,
     method: MethodId,
 ) -> Result<(), Refusal> {
-    let wanted = Wanted {
+    let binding = BindingChange {
         source: unbind.exchange.into(),
         destination: queue::name_of(connection, number, unbind.queue)?,
         leads_to_exchange: false,
         key: key_of(connection, number, unbind.queue, unbind.routing_key.as_bytes()),
         arguments: unbind.arguments.as_bytes().into(),
-        is_made: false,
+        is_bind: false,
     };
-    wanted.run(connection, conn, (number, method), Some(QueueUnbindOk {}.into()))
+    binding.run(connection, conn, (number, method), Some(QueueUnbindOk {}.into()))
 }
 
 pub(crate) fn bind_exchange(
@@ -232,16 +236,16 @@ pub(crate) fn bind_exchange(
     bind: &ExchangeBind<'_>,
     method: MethodId,
 ) -> Result<(), Refusal> {
-    let wanted = Wanted {
+    let binding = BindingChange {
         source: bind.source.into(),
         destination: bind.destination.into(),
         leads_to_exchange: true,
         key: bind.routing_key.as_bytes().into(),
         arguments: bind.arguments.as_bytes().into(),
-        is_made: true,
+        is_bind: true,
     };
-    let answer = (!bind.no_wait).then_some(ExchangeBindOk {}.into());
-    wanted.run(connection, conn, (number, method), answer)
+    let response = (!bind.no_wait).then_some(ExchangeBindOk {}.into());
+    binding.run(connection, conn, (number, method), response)
 }
 
 pub(crate) fn unbind_exchange(
@@ -251,45 +255,45 @@ pub(crate) fn unbind_exchange(
     unbind: &ExchangeUnbind<'_>,
     method: MethodId,
 ) -> Result<(), Refusal> {
-    let wanted = Wanted {
+    let binding = BindingChange {
         source: unbind.source.into(),
         destination: unbind.destination.into(),
         leads_to_exchange: true,
         key: unbind.routing_key.as_bytes().into(),
         arguments: unbind.arguments.as_bytes().into(),
-        is_made: false,
+        is_bind: false,
     };
-    let answer = (!unbind.no_wait).then_some(ExchangeUnbindOk {}.into());
-    wanted.run(connection, conn, (number, method), answer)
+    let response = (!unbind.no_wait).then_some(ExchangeUnbindOk {}.into());
+    binding.run(connection, conn, (number, method), response)
 }
 
 /// RabbitMQ's error for an invalid exchange type or an inequivalent redeclaration, if `error` is one.
-fn differs(
+fn declaration_error(
     error: &QueueError,
     vhost: &str,
-    (wanted, current): (&Exchange, Option<Exchange>),
+    (declared, current): (&Exchange, Option<Exchange>),
 ) -> Option<Refusal> {
     let QueueError::Topology(refusal) = error else {
         return None;
     };
-    let (name, what) = match refusal {
+    let (name, argument) = match refusal {
         mainstem_exchanges::Refusal::Kind(error) => {
-            return Some(Refusal::precondition(format!("{error}: '{}'", wanted.kind)));
+            return Some(Refusal::precondition(format!("{error}: '{}'", declared.kind)));
         }
-        mainstem_exchanges::Refusal::Differs { name, what } => (name, *what),
+        mainstem_exchanges::Refusal::Inequivalent { name, what: argument } => (name, *argument),
         _ => return None,
     };
-    let value = |of: &Exchange| match what {
-        "type" => of.kind.to_string(),
-        "durable" => of.durable.to_string(),
-        "auto_delete" => of.auto_delete.to_string(),
-        "internal" => of.internal.to_string(),
-        "x-delayed-type" => of.delayed_kind().unwrap_or("none").to_owned(),
-        _ => of.alternate().unwrap_or("none").to_owned(),
+    let value = |exchange: &Exchange| match argument {
+        "type" => exchange.kind.to_string(),
+        "durable" => exchange.durable.to_string(),
+        "auto_delete" => exchange.auto_delete.to_string(),
+        "internal" => exchange.internal.to_string(),
+        "x-delayed-type" => exchange.delayed_kind().unwrap_or("none").to_owned(),
+        _ => exchange.alternate().unwrap_or("none").to_owned(),
     };
     Some(Refusal::precondition(format!(
-        "inequivalent arg '{what}' for exchange '{name}' in vhost '{vhost}': received '{}' but current is '{}'",
-        value(wanted),
+        "inequivalent arg '{argument}' for exchange '{name}' in vhost '{vhost}': received '{}' but current is '{}'",
+        value(declared),
         value(&current?)
     )))
 }

@@ -6,23 +6,25 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mainstem_core::Conn;
-use mainstem_queues::operations::{Asker, OperationError, counts, declare_queue, delete_queue, purge_queue};
+use mainstem_queues::operations::{
+    OperationError, QueueRequester, counts, declare_queue, delete_queue, purge_queue,
+};
 use mainstem_queues::permissions;
-use mainstem_queues::{Arguments, Counts, Life, Value, Wish, stream_of};
+use mainstem_queues::{Arguments, Counts, Lifetime, QueueDeclaration, Value, stream_of};
 use wire_amqp::{
     MethodId, QueueDeclare, QueueDeclareOk, QueueDelete, QueueDeleteOk, QueuePurge, QueuePurgeOk, ReplyCode,
     Table,
 };
 
 use crate::connection::dispatch;
-use crate::connection::{Connection, WithClient, say};
+use crate::connection::{Connection, WithClient, send_method};
 use crate::error::Refusal;
 use crate::publish::replies;
 use crate::session::client::Client;
 use crate::session::{channel, presence};
 
 /// Prefix of names that only the broker may assign.
-const RESERVED: &str = "amq.";
+const RESERVED_PREFIX: &str = "amq.";
 
 /// The name of the client's account.
 pub(crate) fn account(connection: &Connection) -> Box<str> {
@@ -31,34 +33,34 @@ pub(crate) fn account(connection: &Connection) -> Box<str> {
 }
 
 /// The connection's client, for operations on queues and exchanges.
-pub(crate) fn requester(connection: &Connection, conn: &Rc<Conn>) -> Result<Asker, Refusal> {
-    let asker = connection.with_client(|client| Asker {
+pub(crate) fn requester_of(connection: &Connection, conn: &Rc<Conn>) -> Result<QueueRequester, Refusal> {
+    let requester = connection.with_client(|client| QueueRequester {
         principal: client.principal.clone(),
         vhost: client.vhost.clone(),
         owner: connection.local.front.owner(conn),
     });
-    asker.ok_or_else(Refusal::not_open)
+    requester.ok_or_else(Refusal::not_open)
 }
 
 /// Runs `work` on the store's runtime while the connection is paused, then calls `then` with the result. An error closes the
 /// channel or the connection, depending on its code.
-pub(crate) fn task<T: Send + 'static>(
+pub(crate) fn run_task<T: Send + 'static>(
     connection: &Connection,
     (number, method): (u16, MethodId),
     work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
     then: impl FnOnce(&Connection, &Rc<Conn>, T) -> Result<(), Refusal> + 'static,
 ) -> Result<(), Refusal> {
-    dispatch::step(connection, work, move |connection, conn, done| {
+    dispatch::run_step(connection, work, move |connection, conn, result| {
         let lost = || {
             Err(Refusal::new(
                 ReplyCode::INTERNAL_ERROR,
                 "operation did not complete",
             ))
         };
-        let done = done
+        let result = result
             .unwrap_or_else(lost)
-            .and_then(|done| then(connection, conn, done));
-        done.or_else(|refusal| channel::refuse(connection, conn, number, refusal, method))
+            .and_then(|result| then(connection, conn, result));
+        result.or_else(|refusal| channel::refuse(connection, conn, number, refusal, method))
     })
 }
 
@@ -74,10 +76,10 @@ pub(crate) fn name_of(connection: &Connection, number: u16, name: &str) -> Resul
 
 fn new_name() -> String {
     let random: [u8; 16] = rand::random();
-    format!("{RESERVED}gen-{}", URL_SAFE_NO_PAD.encode(random))
+    format!("{RESERVED_PREFIX}gen-{}", URL_SAFE_NO_PAD.encode(random))
 }
 
-fn narrow(count: u64) -> u32 {
+fn saturate_u32(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
@@ -88,13 +90,13 @@ pub(crate) fn declare(
     declare: &QueueDeclare<'_>,
     method: MethodId,
 ) -> Result<(), Refusal> {
-    let asker = requester(connection, conn)?;
-    if declare.queue.starts_with(replies::NAME) {
-        if !replies::exists(asker.principal.account(), declare.queue) {
-            return Err(OperationError::no_queue(declare.queue, &asker.vhost).into());
+    let requester = requester_of(connection, conn)?;
+    if declare.queue.starts_with(replies::PSEUDO_QUEUE) {
+        if !replies::exists(requester.principal.account(), declare.queue) {
+            return Err(OperationError::no_queue(declare.queue, &requester.vhost).into());
         }
         if !declare.no_wait {
-            say(
+            send_method(
                 connection,
                 conn,
                 number,
@@ -112,55 +114,60 @@ pub(crate) fn declare(
     } else {
         arguments(&declare.arguments)?
     };
-    let owner = asker.owner.clone();
+    let owner = requester.owner.clone();
     let name: Box<str> = match declare.queue {
         "" if declare.passive => name_of(connection, number, "")?,
         "" => new_name().into(),
         name => name.into(),
     };
     if !declare.passive {
-        if declare.queue.starts_with(RESERVED) {
+        if declare.queue.starts_with(RESERVED_PREFIX) {
             let text = format!("queue name '{name}' contains reserved prefix 'amq.*'");
             return Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text));
         }
-        let never = [
+        let invalid_for_streams = [
             ("non-durable", !declare.durable),
             ("exclusive-owner", declare.exclusive),
             ("auto-delete", declare.auto_delete),
         ];
-        if let Some((what, _)) = never.iter().find(|(_, is)| *is && arguments.is_stream()) {
+        if let Some((property, _)) = invalid_for_streams
+            .iter()
+            .find(|(_, is_set)| *is_set && arguments.is_stream())
+        {
             let text = format!(
-                "invalid property '{what}' for queue '{name}' in vhost '{}'",
-                asker.vhost
+                "invalid property '{property}' for queue '{name}' in vhost '{}'",
+                requester.vhost
             );
             return Err(Refusal::precondition(text));
         }
     }
-    let life = Life {
+    let life = Lifetime {
         is_transient: !declare.durable,
         is_auto_delete: declare.auto_delete,
-        owner: declare.exclusive.then(|| asker.owner.clone()),
+        owner: declare.exclusive.then(|| requester.owner.clone()),
     };
-    let wish = Wish {
+    let declaration = QueueDeclaration {
         name: name.clone(),
-        is_made: !declare.passive,
-        life,
+        create_if_missing: !declare.passive,
+        lifetime: life,
         arguments: (!declare.passive).then_some(arguments),
-        ..Wish::default()
+        ..QueueDeclaration::default()
     };
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let (no_wait, is_made) = (declare.no_wait, wish.is_made);
+    let (no_wait, creates) = (declare.no_wait, declaration.create_if_missing);
     let work = async move {
-        let stream = declare_queue(&asker, &store, &wish).await?;
+        let stream = declare_queue(&requester, &store, &declaration).await?;
         let counts = counts(&store, &stream).await;
-        counts.map_err(|error| OperationError::of_queue(&error, &wish.name, &asker.vhost).into())
+        counts.map_err(|error| {
+            OperationError::from_queue_error(&error, &declaration.name, &requester.vhost).into()
+        })
     };
-    let is_exclusive = declare.exclusive && is_made;
+    let is_exclusive = declare.exclusive && creates;
     if is_exclusive {
         // Announce the owner before creating the queue, so that a sweep does not take it for an orphan.
-        presence::own(connection, conn, &owner)?;
+        presence::announce_owner(connection, conn, &owner)?;
     }
-    task(
+    run_task(
         connection,
         (number, method),
         work,
@@ -168,7 +175,7 @@ pub(crate) fn declare(
             connection.with_client(|client| {
                 if is_exclusive && !client.exclusive.contains(&name) {
                     client.exclusive.push(name.clone());
-                    forget_gone(connection, client);
+                    prune_exclusive(connection, client);
                 }
                 if let Some(channel) = client.channels.get_mut(&number) {
                     channel.last_queue.clone_from(&name);
@@ -176,11 +183,11 @@ pub(crate) fn declare(
             });
             let declared = QueueDeclareOk {
                 queue: &name,
-                message_count: narrow(counts.ready),
-                consumer_count: narrow(counts.readers),
+                message_count: saturate_u32(counts.ready),
+                consumer_count: saturate_u32(counts.readers),
             };
             if !no_wait {
-                say(connection, conn, number, declared);
+                send_method(connection, conn, number, declared);
             }
             Ok(())
         },
@@ -189,7 +196,7 @@ pub(crate) fn declare(
 
 /// Prunes the names of exclusive queues that were already auto-deleted or have expired. Runs only when the list is full, to
 /// amortize the cost.
-fn forget_gone(connection: &Connection, client: &mut Client) {
+fn prune_exclusive(connection: &Connection, client: &mut Client) {
     let is_due = client.exclusive.len() == client.exclusive.capacity();
     if let Some(store) = connection.local.front.store().filter(|_| is_due) {
         let account = &client.principal.account().name;
@@ -201,10 +208,10 @@ fn forget_gone(connection: &Connection, client: &mut Client) {
 
 /// Extracts the known queue arguments. Others are ignored.
 fn arguments(table: &Table<'_>) -> Result<Arguments, Refusal> {
-    let of_queue = table
+    let known = table
         .iter()
         .filter(|(name, _)| std::str::from_utf8(name.0).is_ok_and(Arguments::is_known));
-    let given = of_queue.map(|(name, value)| {
+    let given = known.map(|(name, value)| {
         let value = match value {
             wire_amqp::Value::Bool(value) => Value::Boolean(value),
             value => match value.integer() {
@@ -225,22 +232,22 @@ pub(crate) fn delete(
     method: MethodId,
 ) -> Result<(), Refusal> {
     let name = name_of(connection, number, delete.queue)?;
-    let asker = requester(connection, conn)?;
+    let requester = requester_of(connection, conn)?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let (only, no_wait) = ((delete.if_unused, delete.if_empty), delete.no_wait);
-    let of_work = name.clone();
-    let work = async move { Ok(delete_queue(&asker, &store, &of_work, only).await?) };
-    task(
+    let (conditions, no_wait) = ((delete.if_unused, delete.if_empty), delete.no_wait);
+    let queue_name = name.clone();
+    let work = async move { Ok(delete_queue(&requester, &store, &queue_name, conditions).await?) };
+    run_task(
         connection,
         (number, method),
         work,
         move |connection, conn, ready| {
             connection.with_client(|client| client.exclusive.retain(|own| *own != name));
             let deleted = QueueDeleteOk {
-                message_count: narrow(ready),
+                message_count: saturate_u32(ready),
             };
             if !no_wait {
-                say(connection, conn, number, deleted);
+                send_method(connection, conn, number, deleted);
             }
             Ok(())
         },
@@ -255,26 +262,26 @@ pub(crate) fn purge(
     method: MethodId,
 ) -> Result<(), Refusal> {
     let name = name_of(connection, number, purge.queue)?;
-    let asker = requester(connection, conn)?;
+    let requester = requester_of(connection, conn)?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    asker.check(|who| permissions::read_queue(who, &name))?;
+    requester.check(|principal| permissions::read_queue(principal, &name))?;
     let no_wait = purge.no_wait;
     let front = Arc::clone(&connection.local.front);
     let work = async move {
-        let stream = asker.find(&store, &name).await?;
+        let stream = requester.find(&store, &name).await?;
         front.state.returning.wait(&store, &stream).await;
-        Ok(purge_queue(&asker, &store, &name).await?)
+        Ok(purge_queue(&requester, &store, &name).await?)
     };
-    task(
+    run_task(
         connection,
         (number, method),
         work,
         move |connection, conn, count| {
             let purged = QueuePurgeOk {
-                message_count: narrow(count),
+                message_count: saturate_u32(count),
             };
             if !no_wait {
-                say(connection, conn, number, purged);
+                send_method(connection, conn, number, purged);
             }
             Ok(())
         },

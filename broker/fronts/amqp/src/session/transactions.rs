@@ -4,16 +4,16 @@ use std::rc::Rc;
 
 use front_queues::consumers;
 use mainstem_core::Conn;
-use mainstem_queues::Side;
+use mainstem_queues::ReaderKind;
 use mainstem_streams::{AckKind, StreamRef};
 use wire_amqp::{MethodId, ReplyCode, TxCommitOk, TxRollbackOk, TxSelectOk};
 
-use crate::connection::{Connection, WithClient, say};
+use crate::connection::{Connection, WithClient, send_method};
 use crate::consume::acks;
-use crate::consume::encoder::Id;
+use crate::consume::encoder::SubscriptionId;
 use crate::error::Refusal;
 use crate::publish::authorization;
-use crate::publish::awaited::Awaiting;
+use crate::publish::pending::PendingKind;
 use crate::publish::{self, Content};
 use crate::session::channel::Mode;
 
@@ -23,20 +23,20 @@ pub(crate) const COMMIT: MethodId = MethodId {
 };
 
 /// Approximate overhead of a buffered operation, excluding its message.
-const ACT_BYTES: usize = 128;
+const OPERATION_OVERHEAD_BYTES: usize = 128;
 
 #[derive(Default)]
 pub(crate) struct Transaction {
-    acts: Vec<Act>,
+    operations: Vec<TxOperation>,
     bytes: usize,
     /// Bytes that the commit will copy for queues that cannot share a message.
     copied_bytes: usize,
 }
 
-enum Act {
+enum TxOperation {
     Publish(Content, Vec<StreamRef>),
     /// Settles a delivery: its tag, its reader and number, and the kind of acknowledgement.
-    Answer(u64, (u32, u64), AckKind),
+    Settle(u64, (u32, u64), AckKind),
 }
 
 impl Transaction {
@@ -45,12 +45,12 @@ impl Transaction {
         self.bytes
     }
 
-    fn add(&mut self, act: Act, bytes: usize, most: usize) -> Result<(), Refusal> {
-        self.bytes += ACT_BYTES + bytes;
-        self.acts.push(act);
-        match self.bytes > most {
+    fn add(&mut self, operation: TxOperation, bytes: usize, max_bytes: usize) -> Result<(), Refusal> {
+        self.bytes += OPERATION_OVERHEAD_BYTES + bytes;
+        self.operations.push(operation);
+        match self.bytes > max_bytes {
             true => Err(Refusal::precondition(format!(
-                "transaction size limit exceeded (amqp.max_transaction is {most} bytes)"
+                "transaction size limit exceeded (amqp.max_transaction is {max_bytes} bytes)"
             ))),
             false => Ok(()),
         }
@@ -60,22 +60,22 @@ impl Transaction {
         &mut self,
         content: Content,
         (queues, copied_bytes): (Vec<StreamRef>, usize),
-        most: usize,
+        max_bytes: usize,
     ) -> Result<(), Refusal> {
         self.copied_bytes += copied_bytes;
         publish::check_copied(self.copied_bytes)?;
         let bytes = content.bytes();
-        self.add(Act::Publish(content, queues), bytes, most)
+        self.add(TxOperation::Publish(content, queues), bytes, max_bytes)
     }
 
-    pub(crate) fn answer(
+    pub(crate) fn settle(
         &mut self,
         tag: u64,
-        what: (u32, u64),
+        delivery: (u32, u64),
         kind: AckKind,
-        most: usize,
+        max_bytes: usize,
     ) -> Result<(), Refusal> {
-        self.add(Act::Answer(tag, what, kind), 0, most)
+        self.add(TxOperation::Settle(tag, delivery, kind), 0, max_bytes)
     }
 }
 
@@ -92,72 +92,83 @@ pub(crate) fn select(connection: &Connection, conn: &Rc<Conn>, number: u16) -> R
         }
     });
     refused.flatten().map_or(Ok(()), Err)?;
-    say(connection, conn, number, TxSelectOk {});
+    send_method(connection, conn, number, TxSelectOk {});
     Ok(())
 }
 
 /// Takes the channel's buffered operations, which starts a new transaction.
-fn take(connection: &Connection, number: u16) -> Result<Vec<Act>, Refusal> {
-    let acts = connection.with_client(|client| {
+fn take_operations(connection: &Connection, number: u16) -> Result<Vec<TxOperation>, Refusal> {
+    let operations = connection.with_client(|client| {
         let channel = client.channels.get_mut(&number)?;
         match &mut channel.mode {
-            Mode::Transaction(transaction) => Some(std::mem::take(transaction).acts),
+            Mode::Transaction(transaction) => Some(std::mem::take(transaction).operations),
             _ => None,
         }
     });
-    acts.flatten()
+    operations
+        .flatten()
         .ok_or_else(|| Refusal::precondition("channel is not transactional"))
 }
 
 pub(crate) fn rollback(connection: &Connection, conn: &Rc<Conn>, number: u16) -> Result<(), Refusal> {
-    let acts = take(connection, number)?;
+    let operations = take_operations(connection, number)?;
     connection.with_client(|client| {
         if let Some(channel) = client.channels.get_mut(&number) {
             // The deliveries become unacknowledged again.
-            let answers = acts.into_iter().filter_map(|act| match act {
-                Act::Answer(tag, what, _) => Some((tag, what)),
-                Act::Publish(..) => None,
+            let unsettled = operations.into_iter().filter_map(|operation| match operation {
+                TxOperation::Settle(tag, delivery, _) => Some((tag, delivery)),
+                TxOperation::Publish(..) => None,
             });
-            channel.unacked.extend(answers);
+            channel.unacked.extend(unsettled);
         }
     });
-    say(connection, conn, number, TxRollbackOk {});
+    send_method(connection, conn, number, TxRollbackOk {});
     Ok(())
 }
 
 /// Executes the transaction. `tx.commit-ok` is sent once all its publishes and acknowledgements are stored.
 pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, number: u16) -> Result<(), Refusal> {
-    let acts = take(connection, number)?;
+    let operations = take_operations(connection, number)?;
     // The configuration may have been reloaded since the publishes.
-    for act in &acts {
-        if let Act::Publish(content, _) = act {
-            authorization::of_publish(connection, content)?;
-            authorization::of_payload(connection, content.body.len())?;
+    for operation in &operations {
+        if let TxOperation::Publish(content, _) = operation {
+            authorization::check_publish(connection, content)?;
+            authorization::check_payload(connection, content.body.len())?;
         }
     }
-    let parts = |act: &Act| match act {
-        Act::Publish(content, queues) => content.parts(queues),
-        Act::Answer(..) => 1,
+    let parts = |operation: &TxOperation| match operation {
+        TxOperation::Publish(content, queues) => content.outcome_count(queues),
+        TxOperation::Settle(..) => 1,
     };
-    let parts = acts.iter().map(parts).sum();
+    let parts = operations.iter().map(parts).sum();
     let awaited = (parts > 0).then(|| {
-        connection.with_client(|client| client.awaited.expect(number, Awaiting::Commit, (parts, 0)))
+        connection.with_client(|client| client.pending.expect(number, PendingKind::Commit, (parts, 0)))
     });
     let awaited = awaited.flatten();
-    if acts.iter().any(|act| matches!(act, Act::Answer(..))) {
-        consumers::expect_confirmations(connection, conn, Side::Amqp, &Id::Confirmations.write())
-            .map_err(|error| Refusal::new(ReplyCode::RESOURCE_ERROR, error.to_string()))?;
+    if operations
+        .iter()
+        .any(|operation| matches!(operation, TxOperation::Settle(..)))
+    {
+        consumers::expect_confirmations(
+            connection,
+            conn,
+            ReaderKind::Amqp,
+            &SubscriptionId::Confirmations.encode(),
+        )
+        .map_err(|error| Refusal::new(ReplyCode::RESOURCE_ERROR, error.to_string()))?;
     }
-    for act in acts {
-        match act {
-            Act::Publish(content, queues) => {
+    for operation in operations {
+        match operation {
+            TxOperation::Publish(content, queues) => {
                 publish::send(connection, conn, number, &content, &queues, awaited);
             }
-            Act::Answer(_, what, kind) => acks::say(connection, conn, what, &kind, awaited),
+            TxOperation::Settle(_, delivery, kind) => {
+                acks::send_to_queue(connection, conn, delivery, &kind, awaited)
+            }
         }
     }
     if awaited.is_none() {
-        say(connection, conn, number, TxCommitOk {});
+        send_method(connection, conn, number, TxCommitOk {});
     }
     consumers::pump(connection, conn);
     Ok(())

@@ -6,7 +6,7 @@ use wire_amqp::{
     QueueUnbind, Table,
 };
 
-use super::{Client, short, table};
+use super::{Client, check_short_string, table};
 use crate::Result;
 
 #[derive(Clone, Debug, Default)]
@@ -55,7 +55,7 @@ impl Client {
         self.call(
             QueueDeclare {
                 ticket: 0,
-                queue: short(name)?,
+                queue: check_short_string(name)?,
                 passive,
                 durable: queue.durable,
                 exclusive: false,
@@ -73,7 +73,7 @@ impl Client {
         self.call(
             QueueDelete {
                 ticket: 0,
-                queue: short(name)?,
+                queue: check_short_string(name)?,
                 if_unused,
                 if_empty,
                 no_wait: false,
@@ -94,8 +94,8 @@ impl Client {
         self.call(
             ExchangeDeclare {
                 ticket: 0,
-                exchange: short(name)?,
-                kind: short(&exchange.kind)?,
+                exchange: check_short_string(name)?,
+                kind: check_short_string(&exchange.kind)?,
                 passive: false,
                 durable,
                 auto_delete,
@@ -112,7 +112,7 @@ impl Client {
         self.call(
             ExchangeDelete {
                 ticket: 0,
-                exchange: short(name)?,
+                exchange: check_short_string(name)?,
                 if_unused,
                 no_wait: false,
             }
@@ -128,9 +128,9 @@ impl Client {
     /// Adds or removes a binding.
     pub async fn set_binding(&mut self, binding: &Binding<'_>, exists: bool) -> Result<()> {
         let (source, destination, routing_key) = (
-            short(binding.source)?,
-            short(binding.destination)?,
-            short(binding.key)?,
+            check_short_string(binding.source)?,
+            check_short_string(binding.destination)?,
+            check_short_string(binding.key)?,
         );
         let encoded = table(binding.arguments)?;
         let (ticket, no_wait, arguments) = (0, false, Table::new(&encoded)?);

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use wire_amqp::{Array, MAX_DEPTH, Properties, ShortBytes, Table, Value as Field};
 
-use super::short;
+use super::check_short_string;
 use crate::{Kind, Message, Result, text};
 
 /// Encodes the fields of a table.
@@ -15,7 +15,13 @@ fn encode_table(fields: &Map<String, Value>, depth: usize) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     for (name, value) in fields {
         let (mut entry, mut nested) = (Vec::new(), Vec::new());
-        out.extend(Table::build(&mut entry, [(short(name)?, encode(value, &mut nested, depth)?)]).as_bytes());
+        out.extend(
+            Table::build(
+                &mut entry,
+                [(check_short_string(name)?, encode(value, &mut nested, depth)?)],
+            )
+            .as_bytes(),
+        );
     }
     Ok(out)
 }
@@ -60,29 +66,29 @@ fn decode(field: Field<'_>) -> Value {
     }
 }
 
-fn texts<'a>(of: &Properties<'a>) -> [(&'static str, Option<ShortBytes<'a>>); 8] {
+fn string_properties<'a>(props: &Properties<'a>) -> [(&'static str, Option<ShortBytes<'a>>); 8] {
     [
-        ("content_type", of.content_type),
-        ("content_encoding", of.content_encoding),
-        ("correlation_id", of.correlation_id),
-        ("expiration", of.expiration),
-        ("message_id", of.message_id),
-        ("type", of.kind),
-        ("user_id", of.user_id),
-        ("app_id", of.app_id),
+        ("content_type", props.content_type),
+        ("content_encoding", props.content_encoding),
+        ("correlation_id", props.correlation_id),
+        ("expiration", props.expiration),
+        ("message_id", props.message_id),
+        ("type", props.kind),
+        ("user_id", props.user_id),
+        ("app_id", props.app_id),
     ]
 }
 
 /// The properties that are present, under AMQP's names.
-pub(super) fn properties(of: &Properties<'_>) -> Value {
-    let texts = texts(of)
+pub(super) fn properties(props: &Properties<'_>) -> Value {
+    let texts = string_properties(props)
         .into_iter()
-        .chain([("reply_to", of.reply_to), ("cluster_id", of.cluster_id)]);
+        .chain([("reply_to", props.reply_to), ("cluster_id", props.cluster_id)]);
     let others = [
-        ("delivery_mode", json!(of.delivery_mode)),
-        ("priority", json!(of.priority)),
-        ("timestamp", json!(of.timestamp)),
-        ("headers", of.headers.map(Field::Table).map(decode).into()),
+        ("delivery_mode", json!(props.delivery_mode)),
+        ("priority", json!(props.priority)),
+        ("timestamp", json!(props.timestamp)),
+        ("headers", props.headers.map(Field::Table).map(decode).into()),
     ];
     texts
         .map(|(name, value)| (name, json!(value.map(|value| text(value.0)))))
@@ -92,20 +98,20 @@ pub(super) fn properties(of: &Properties<'_>) -> Value {
 }
 
 /// Copies AMQP properties and headers into `message`. Non-text header values are converted to JSON text.
-pub fn describe(message: &mut Message, of: &Properties<'_>) {
-    message.reply = of.reply_to.map(|to| text(to.0));
-    for (name, value) in texts(of) {
+pub fn describe(message: &mut Message, props: &Properties<'_>) {
+    message.reply = props.reply_to.map(|to| text(to.0));
+    for (name, value) in string_properties(props) {
         message.set(name, value.map(|value| text(value.0)));
     }
-    let binary_id = of.correlation_id.filter(|id| str::from_utf8(id.0).is_err());
+    let binary_id = props.correlation_id.filter(|id| str::from_utf8(id.0).is_err());
     message.set(
         "correlation_id_base64",
         binary_id.map(|id| base64::Engine::encode(&base64::prelude::BASE64_STANDARD, id.0)),
     );
-    message.set("persistent", of.delivery_mode.map(|mode| mode == 2));
-    message.set("priority", of.priority);
-    message.set("timestamp", of.timestamp);
-    for (name, field) in of.headers.unwrap_or_default().iter() {
+    message.set("persistent", props.delivery_mode.map(|mode| mode == 2));
+    message.set("priority", props.priority);
+    message.set("timestamp", props.timestamp);
+    for (name, field) in props.headers.unwrap_or_default().iter() {
         let value = match decode(field) {
             Value::String(text) => text,
             other => other.to_string(),

@@ -16,13 +16,13 @@ use wire_amqp::{
 
 pub use self::declare::{Binding, Counts, Exchange, Queue};
 pub use self::json::{describe, table};
-use crate::link::{Link, WINDOW};
-use crate::{Clients, Error, Inbox, Kind, Message, Result, Verdict, check_length, in_time, text};
+use crate::link::{Link, MAX_UNCONFIRMED};
+use crate::{Clients, Error, Inbox, Kind, Message, Result, Verdict, check_length, text, with_timeout};
 
 /// Channel for everything except publishing. It is transactional, because only a commit confirms an acknowledgement.
-const MAIN: u16 = 1;
+const MAIN_CHANNEL: u16 = 1;
 /// Channel for publishing, in confirm mode.
-const PUBLISHING: u16 = 2;
+const PUBLISH_CHANNEL: u16 = 2;
 
 #[derive(Clone, Copy, Default)]
 pub struct Publish<'a> {
@@ -43,7 +43,7 @@ pub struct Client {
 #[derive(Default)]
 struct State {
     /// Number of methods sent that still await a response.
-    awaited: usize,
+    pending_responses: usize,
     frame_max: u32,
     published: u64,
     unconfirmed: BTreeSet<u64>,
@@ -56,15 +56,20 @@ struct State {
 }
 
 /// Checks that a name or a property fits its field.
-pub fn short(text: &str) -> Result<&str> {
-    check_length("an AMQP name or property", text.len(), wire::MAX_SHORT_BYTES).map(|()| text)
+pub fn check_short_string(text: &str) -> Result<&str> {
+    check_length(
+        "an AMQP name or property",
+        text.len(),
+        wire::MAX_SHORT_STRING_BYTES,
+    )
+    .map(|()| text)
 }
 
 impl Client {
     pub async fn connect(clients: &Clients, principal: &Principal, vhost: &str) -> Result<Self> {
-        let virtual_host = short(vhost)?;
+        let virtual_host = check_short_string(vhost)?;
         let state = State {
-            awaited: 1,
+            pending_responses: 1,
             ..State::default()
         };
         let mut client = Self {
@@ -81,7 +86,7 @@ impl Client {
         );
         let client_properties =
             Table::build(&mut outer, [("capabilities", wire::Value::Table(capabilities))]);
-        client.ask(
+        client.send_request(
             0,
             wire::ConnectionStartOk {
                 client_properties,
@@ -95,13 +100,13 @@ impl Client {
         client.send(
             0,
             wire::ConnectionTuneOk {
-                channel_max: PUBLISHING,
+                channel_max: PUBLISH_CHANNEL,
                 frame_max: client.state.frame_max,
                 heartbeat: 0,
             }
             .into(),
         );
-        client.ask(
+        client.send_request(
             0,
             wire::ConnectionOpen {
                 virtual_host,
@@ -110,7 +115,7 @@ impl Client {
             }
             .into(),
         );
-        client.ask(MAIN, wire::ChannelOpen { out_of_band: "" }.into());
+        client.send_request(MAIN_CHANNEL, wire::ChannelOpen { out_of_band: "" }.into());
         client.call(wire::TxSelect {}.into()).await?;
         Ok(client)
     }
@@ -123,14 +128,14 @@ impl Client {
     /// Sends a message without waiting for its [confirmation](Self::confirm).
     pub async fn publish(&mut self, message: &Publish<'_>) -> Result<()> {
         let (exchange, routing_key) = (
-            ShortBytes(short(message.exchange)?.as_bytes()),
-            ShortBytes(short(message.key)?.as_bytes()),
+            ShortBytes(check_short_string(message.exchange)?.as_bytes()),
+            ShortBytes(check_short_string(message.key)?.as_bytes()),
         );
-        self.wait(WINDOW).await?;
+        self.wait(MAX_UNCONFIRMED).await?;
         self.link.writable().await?;
         if self.state.published == 0 {
-            self.ask(PUBLISHING, wire::ChannelOpen { out_of_band: "" }.into());
-            self.ask(PUBLISHING, wire::ConfirmSelect { no_wait: false }.into());
+            self.send_request(PUBLISH_CHANNEL, wire::ChannelOpen { out_of_band: "" }.into());
+            self.send_request(PUBLISH_CHANNEL, wire::ConfirmSelect { no_wait: false }.into());
         }
         let (mut out, mut properties) = (Vec::new(), Vec::new());
         encode::properties(&mut properties, &message.properties);
@@ -141,8 +146,14 @@ impl Client {
             mandatory: message.mandatory,
             immediate: false,
         };
-        encode::content(&mut out, PUBLISHING, method, &properties, message.payload.len());
-        for (head, part) in encode::body(PUBLISHING, message.payload, self.state.frame_max as usize) {
+        encode::content(
+            &mut out,
+            PUBLISH_CHANNEL,
+            method,
+            &properties,
+            message.payload.len(),
+        );
+        for (head, part) in encode::body(PUBLISH_CHANNEL, message.payload, self.state.frame_max as usize) {
             for bytes in [&head[..], part, encode::END] {
                 out.extend_from_slice(bytes);
             }
@@ -164,9 +175,9 @@ impl Client {
         prefetch_count: u16,
         arguments: &Map<String, Value>,
     ) -> Result<()> {
-        let (queue, arguments) = (short(queue)?, table(arguments)?);
-        self.ask(
-            MAIN,
+        let (queue, arguments) = (check_short_string(queue)?, table(arguments)?);
+        self.send_request(
+            MAIN_CHANNEL,
             wire::BasicQos {
                 prefetch_size: 0,
                 prefetch_count,
@@ -197,14 +208,14 @@ impl Client {
         self.call(
             wire::BasicGet {
                 ticket: 0,
-                queue: short(queue)?,
+                queue: check_short_string(queue)?,
                 no_ack: false,
             }
             .into(),
         )
         .await?;
         match self.state.has_fetched {
-            true => in_time(self.next()).await.map(Some),
+            true => with_timeout(self.next()).await.map(Some),
             false => Ok(None),
         }
     }
@@ -225,7 +236,7 @@ impl Client {
     pub async fn settle(&mut self, verdicts: &[(u64, Verdict)]) -> Result<()> {
         for &(delivery_tag, verdict) in verdicts {
             self.send(
-                MAIN,
+                MAIN_CHANNEL,
                 match verdict {
                     Verdict::Ack => wire::BasicAck {
                         delivery_tag,
@@ -273,20 +284,20 @@ impl Client {
         self.link.pipe.write(&out);
     }
 
-    fn ask(&mut self, channel: u16, method: Method<'_>) {
+    fn send_request(&mut self, channel: u16, method: Method<'_>) {
         self.send(channel, method);
-        self.state.awaited += 1;
+        self.state.pending_responses += 1;
     }
 
     async fn call(&mut self, method: Method<'_>) -> Result<()> {
-        self.ask(MAIN, method);
+        self.send_request(MAIN_CHANNEL, method);
         self.wait(u64::MAX).await
     }
 
     /// Waits for all pending responses, and until at most `unconfirmed` publishes are in flight.
     async fn wait(&mut self, unconfirmed: u64) -> Result<()> {
-        in_time(async {
-            while self.state.awaited > 0 || self.state.unconfirmed.len() as u64 > unconfirmed {
+        with_timeout(async {
+            while self.state.pending_responses > 0 || self.state.unconfirmed.len() as u64 > unconfirmed {
                 self.receive().await?;
             }
             Ok(())
@@ -352,9 +363,9 @@ impl State {
                 };
                 self.incoming.set("exchange", Some(text(deliver.exchange.0)));
             }
-            answer => {
-                self.awaited = self.awaited.saturating_sub(1);
-                match answer {
+            response => {
+                self.pending_responses = self.pending_responses.saturating_sub(1);
+                match response {
                     Method::BasicGetOk(ok) => {
                         self.has_fetched = true;
                         (self.incoming.address, self.incoming.tag) =

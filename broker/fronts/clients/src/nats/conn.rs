@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::{BufferPool, ConnIo, Cut, Encoder, Entry, Outbound, Picked, Run};
+use mainstem_core::{BufferPool, ConnIo, DisconnectReason, Encoder, Entry, Outbound, Run, RunSelection};
 use mainstem_message::{nats, reply};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -13,9 +13,9 @@ use tokio::sync::{Notify, oneshot};
 use crate::{Inbox, Message, text};
 
 // First byte of a subscription ID, which identifies the subscription's purpose.
-pub(super) const LIVE: u8 = b'l';
-pub(super) const PULL: u8 = b'p';
-pub(super) const RESPONSE: u8 = b'r';
+pub(super) const LIVE_PREFIX: u8 = b'l';
+pub(super) const PULL_PREFIX: u8 = b'p';
+pub(super) const RESPONSE_PREFIX: u8 = b'r';
 
 pub(super) const NO_RESPONDERS: &str = "503";
 
@@ -67,21 +67,21 @@ impl Io {
 }
 
 impl ConnIo for Io {
-    fn pick(&self, run: &Run<'_>, id: &[u8], _own: bool, _out: &mut Vec<u8>) -> Picked {
+    fn select(&self, run: &Run<'_>, id: &[u8], _own: bool, _out: &mut Vec<u8>) -> RunSelection {
         for entry in run.entries {
             let message = decode(run, entry);
             match id {
-                [RESPONSE, .., b'*'] => self.respond(run.subject, message),
+                [RESPONSE_PREFIX, .., b'*'] => self.respond(run.subject, message),
                 // A stored message arrives under its original subject, so take the inbox from the subscription ID.
-                [RESPONSE, inbox @ ..] => self.respond(inbox, message),
-                [PULL, ..] => self.deliver(Message {
+                [RESPONSE_PREFIX, inbox @ ..] => self.respond(inbox, message),
+                [PULL_PREFIX, ..] => self.deliver(Message {
                     sequence: Some(0),
                     ..message
                 }),
                 _ => self.deliver(message),
             }
         }
-        Picked::Written(run.entries.len())
+        RunSelection::Written(run.entries.len())
     }
 
     fn no_responders(&self, _subject: &[u8], reply: &[u8]) {
@@ -93,7 +93,7 @@ impl ConnIo for Io {
     // `pick` takes every message, so the core never buffers any for this connection.
     fn flush(&self, _: &mut Outbound, _: &mut BufferPool) {}
 
-    fn cut(&self, _: Cut) {}
+    fn disconnect(&self, _: DisconnectReason) {}
 }
 
 pub(super) struct NoFrames;

@@ -14,7 +14,7 @@ use mainstem_core::{Conn, Worker, subject};
 use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 
-use self::conn::{Io, LIVE, NO_RESPONDERS, NoFrames, RESPONSE, Request, Shared, status};
+use self::conn::{Io, LIVE_PREFIX, NO_RESPONDERS, NoFrames, RESPONSE_PREFIX, Request, Shared, status};
 pub use self::publish::{Pending, Publish, Receipt};
 pub use self::pull::{Pull, Start};
 use crate::{Clients, Error, Inbox, Kind, Message, Result, check_length};
@@ -26,7 +26,7 @@ const MAX_SUBJECT_BYTES: usize = 2048;
 pub struct Client {
     clients: Arc<Clients>,
     principal: Principal,
-    seat: Seat,
+    handle: ConnHandle,
     shared: Arc<Shared>,
     reloads: watch::Receiver<()>,
     /// Subscribed filters and queue groups, whose permissions are rechecked after each reload.
@@ -37,13 +37,13 @@ pub struct Client {
 
 /// Handle to the client's connection on its worker.
 #[derive(Clone)]
-struct Seat {
+struct ConnHandle {
     node: Arc<mainstem_core::Node>,
     worker: usize,
     conn: u64,
 }
 
-impl Seat {
+impl ConnHandle {
     fn call(&self, call: impl FnOnce(&Worker, &Rc<Conn>) + Send + 'static) {
         let conn = self.conn;
         self.node.call(self.worker, move |worker| {
@@ -64,7 +64,7 @@ impl Seat {
 
 /// A request in flight.
 struct Response {
-    seat: Seat,
+    handle: ConnHandle,
     shared: Arc<Shared>,
     inbox: String,
     receiver: oneshot::Receiver<Message>,
@@ -79,7 +79,8 @@ impl Response {
 impl Drop for Response {
     fn drop(&mut self) {
         self.shared.requests.lock().remove(self.inbox.as_bytes());
-        self.seat.unsubscribe(subscription_id(RESPONSE, &self.inbox));
+        self.handle
+            .unsubscribe(subscription_id(RESPONSE_PREFIX, &self.inbox));
     }
 }
 
@@ -90,26 +91,26 @@ impl Client {
             .access
             .renew(principal)
             .unwrap_or_else(|_| Principal::unauthenticated(Arc::clone(principal.account())));
-        let (seat, shared) = (
-            Seat {
+        let (handle, shared) = (
+            ConnHandle {
                 node: Arc::clone(node),
                 worker: node.assign(),
                 conn: node.next_conn_id(),
             },
             Arc::default(),
         );
-        let (id, io, rights) = (seat.conn, Io(Arc::clone(&shared)), principal.clone());
-        node.call(seat.worker, move |worker| {
-            let conn = Conn::new(id, rights.account().id, &NoFrames, Box::new(io));
-            conn.set_picks(true);
+        let (id, io, conn_principal) = (handle.conn, Io(Arc::clone(&shared)), principal.clone());
+        node.call(handle.worker, move |worker| {
+            let conn = Conn::new(id, conn_principal.account().id, &NoFrames, Box::new(io));
+            conn.set_selects(true);
             worker.add(&conn);
-            worker.set_principal(&conn, &rights);
+            worker.set_principal(&conn, &conn_principal);
         });
         let inbox_prefix = format!("_INBOX.{:032x}", rand::random::<u128>());
         Self {
             clients: Arc::clone(clients),
             principal,
-            seat,
+            handle,
             shared,
             reloads,
             filters: Vec::new(),
@@ -124,9 +125,9 @@ impl Client {
 
     /// Subscribes, and unsubscribes automatically after `limit` messages. 0 means no limit.
     pub async fn subscribe_up_to(&mut self, filter: &str, queue: Option<&str>, limit: u64) -> Result<()> {
-        self.require(filter, queue)?;
+        self.authorize_filter(filter, queue)?;
         let (id, filter, queue) = (
-            subscription_id(LIVE, filter),
+            subscription_id(LIVE_PREFIX, filter),
             filter.to_owned(),
             queue.map(str::to_owned),
         );
@@ -171,7 +172,7 @@ impl Client {
         }
         self.principal = self.clients.access.renew(&self.principal)?;
         let principal = self.principal.clone();
-        self.seat.call(move |worker, conn| {
+        self.handle.call(move |worker, conn| {
             let is_affected = principal.is_restricted() || conn.restricted_principal().is_some();
             worker.set_principal(conn, &principal);
             if is_affected {
@@ -180,7 +181,7 @@ impl Client {
         });
         std::mem::take(&mut self.filters)
             .iter()
-            .try_for_each(|(filter, queue)| self.require(filter, queue.as_deref()))
+            .try_for_each(|(filter, queue)| self.authorize_filter(filter, queue.as_deref()))
     }
 
     /// Sends a request and waits for the response. Fails with [`Kind::NotFound`] if there is no responder.
@@ -229,7 +230,7 @@ impl Client {
             },
         );
         let response = Response {
-            seat: self.seat.clone(),
+            handle: self.handle.clone(),
             shared: Arc::clone(&self.shared),
             inbox,
             receiver,
@@ -240,7 +241,7 @@ impl Client {
         } else {
             response.inbox.clone()
         };
-        self.listen(RESPONSE, filter).await?;
+        self.listen(RESPONSE_PREFIX, filter).await?;
         self.send(&Publish {
             reply: &response.inbox,
             ..*message
@@ -261,7 +262,7 @@ impl Client {
     }
 
     /// Checks permission to subscribe to a filter, and records it for rechecking after each reload.
-    fn require(&mut self, filter: &str, queue: Option<&str>) -> Result<()> {
+    fn authorize_filter(&mut self, filter: &str, queue: Option<&str>) -> Result<()> {
         queue.into_iter().chain([filter]).try_for_each(check_filter)?;
         if !self
             .principal
@@ -278,7 +279,7 @@ impl Client {
         call: impl FnOnce(&Worker, &Rc<Conn>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let (sender, result) = oneshot::channel();
-        self.seat.call(move |worker, conn| {
+        self.handle.call(move |worker, conn| {
             let result = call(worker, conn);
             // The caller's next message may go through another worker, and must not overtake this one.
             worker.finish_batch();
@@ -290,7 +291,7 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.seat.call(Worker::detach);
+        self.handle.call(Worker::detach);
     }
 }
 

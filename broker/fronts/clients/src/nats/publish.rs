@@ -9,9 +9,9 @@ use mainstem_message::{nats, with_reply};
 use mainstem_routing::{Message, Sender, publish_live};
 
 use super::{API_TIMEOUT, Client, check_filter, parse_response};
-use crate::{Error, Kind, Result, in_time, text};
+use crate::{Error, Kind, Result, text, with_timeout};
 
-const STALL_CHECK: Duration = Duration::from_millis(1);
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, Default)]
 pub struct Publish<'a> {
@@ -56,9 +56,9 @@ impl Client {
                 Ok(worker.is_stalled(conn))
             })
             .await?;
-        in_time(async {
+        with_timeout(async {
             while is_stalled {
-                tokio::time::sleep(STALL_CHECK).await;
+                tokio::time::sleep(STALL_POLL_INTERVAL).await;
                 is_stalled = self.on_worker(|worker, conn| Ok(worker.is_stalled(conn))).await?;
             }
             Ok(())
@@ -79,10 +79,10 @@ impl Client {
             Some(routes) if !routes.is_captured(&subject) => routes.ready_with_streams().await?,
             None if self
                 .clients
-                .guest
+                .client_only
                 .load()
                 .as_ref()
-                .is_some_and(|guest| !guest.is_live_only(account)) =>
+                .is_some_and(|client_only| !client_only.is_live_only(account)) =>
             {
                 return Err(Kind::Unavailable.with("cannot confirm the message: use a node that has streams"));
             }
@@ -114,7 +114,7 @@ impl Client {
                     .store_awaited(sender, &message))
             })
             .await?;
-        Ok(Box::pin(in_time(async move {
+        Ok(Box::pin(with_timeout(async move {
             let duplicate = match outcome {
                 Some(outcome) => outcome.await??.duplicate,
                 None => false,

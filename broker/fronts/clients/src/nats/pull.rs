@@ -10,16 +10,16 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use super::conn::{PULL, status};
+use super::conn::{PULL_PREFIX, status};
 use super::{Client, Publish, check_filter};
-use crate::{Error, Inbox, Kind, Message, Result, Verdict, buffer_limit, in_time};
+use crate::{Error, Inbox, Kind, Message, Result, Verdict, buffer_limit, with_timeout};
 
-const EXPIRES: Duration = Duration::from_secs(10);
+const PULL_EXPIRY: Duration = Duration::from_secs(10);
 /// A pull request counts as lost this long after its expiry.
-const GRACE: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_millis(250);
+const EXPIRY_GRACE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 const ACK_TIMEOUT: Duration = Duration::from_secs(2);
-const INACTIVE_NS: u64 = 60_000_000_000;
+const INACTIVE_THRESHOLD_NS: u64 = 60_000_000_000;
 
 /// Start position of a new consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl Client {
     }
 
     async fn stream_of(&mut self, filter: &str, named: Option<&str>) -> Result<String> {
-        self.require(filter, None)?;
+        self.authorize_filter(filter, None)?;
         if let Some(stream) = named {
             return check_name(stream).map(str::to_owned);
         }
@@ -140,7 +140,7 @@ impl Pull {
         let limits = Limits {
             batch: limit("max_batch"),
             bytes: limit("max_bytes"),
-            expires: EXPIRES.min(Duration::from_nanos(limit("max_expires"))),
+            expires: PULL_EXPIRY.min(Duration::from_nanos(limit("max_expires"))),
             ack_wait: (config["ack_policy"] != "none").then(|| Duration::from_nanos(limit("ack_wait"))),
         };
         let (inbox, position) = (
@@ -168,13 +168,13 @@ impl Pull {
 
     /// Requests up to `count` messages, unless a request is in flight. Without `may_wait`, requests only messages that are
     /// already available.
-    pub async fn demand(&mut self, count: usize, may_wait: bool) -> Result<()> {
+    pub async fn request_messages(&mut self, count: usize, may_wait: bool) -> Result<()> {
         if self.request.is_some() || count == 0 || (self.is_drained && !may_wait) {
             return Ok(());
         }
         if self.reply.is_none() {
             let inbox = self.client.new_inbox();
-            self.client.listen(PULL, inbox.clone()).await?;
+            self.client.listen(PULL_PREFIX, inbox.clone()).await?;
             self.reply = Some(inbox);
         }
         let (waits, limits) = (self.is_drained, &self.limits);
@@ -182,11 +182,11 @@ impl Pull {
         let (body, timeout) = match waits {
             true => (
                 json!({ "batch": 1, "expires": limits.expires.as_nanos() as u64 }),
-                limits.expires + GRACE,
+                limits.expires + EXPIRY_GRACE,
             ),
             false => (
                 json!({ "batch": remaining, "no_wait": true, "max_bytes": limits.bytes.min(buffer_limit() as u64) }),
-                GRACE,
+                EXPIRY_GRACE,
             ),
         };
         self.request = Some(Request {
@@ -239,7 +239,7 @@ impl Pull {
         let Some((ack, [deliveries, sequence, delivered, timestamp_ns])) = message
             .reply
             .take()
-            .and_then(|ack| numbers(&ack).map(|numbers| (ack, numbers)))
+            .and_then(|ack| parse_ack_subject(&ack).map(|numbers| (ack, numbers)))
         else {
             return status(&message).map_or(Ok(()), |status| self.end_request(status));
         };
@@ -280,12 +280,12 @@ impl Pull {
             ("409", "Leadership Change" | "Server Shutdown" | "Exceeded MaxWaiting") => Some(Request {
                 remaining: 0,
                 waits: true,
-                deadline: Instant::now() + RETRY,
+                deadline: Instant::now() + RETRY_DELAY,
             }),
             ("409", "Consumer Deleted") => return Err(Kind::NotFound.with("the consumer was deleted")),
-            ("403", why) => return Err(Kind::Forbidden.with(why)),
+            ("403", reason) => return Err(Kind::Forbidden.with(reason)),
             ("503", _) => return Err(interrupted()),
-            (_, why) => return Err(Kind::Conflict.with(why)),
+            (_, reason) => return Err(Kind::Conflict.with(reason)),
         };
         Ok(())
     }
@@ -300,7 +300,7 @@ impl Pull {
             .iter()
             .map(|(subject, verdict)| self.acknowledge(subject, *verdict))
             .collect();
-        in_time(try_join_all(confirmations)).await.map(drop)
+        with_timeout(try_join_all(confirmations)).await.map(drop)
     }
 
     async fn acknowledge(&self, subject: &str, verdict: Verdict) -> Result<()> {
@@ -333,11 +333,11 @@ impl Pull {
         self.limits
             .ack_wait
             .filter(|_| !self.unsettled.is_empty())
-            .map(|wait| (wait / 3).clamp(RETRY, EXPIRES))
+            .map(|wait| (wait / 3).clamp(RETRY_DELAY, PULL_EXPIRY))
     }
 
     /// Restarts the ack wait of all unsettled messages.
-    pub async fn keep_unsettled(&self) -> Result<()> {
+    pub async fn extend_ack_wait(&self) -> Result<()> {
         for subject in self.unsettled.values() {
             self.client
                 .send(&Publish {
@@ -426,7 +426,7 @@ fn config(name: &str, filter: &str, is_durable: bool, start: &Start) -> Value {
     let mut config = match is_durable {
         true => json!({ "durable_name": name, "filter_subject": filter, "ack_policy": "explicit" }),
         false => {
-            json!({ "name": name, "filter_subject": filter, "ack_policy": "none", "inactive_threshold": INACTIVE_NS })
+            json!({ "name": name, "filter_subject": filter, "ack_policy": "none", "inactive_threshold": INACTIVE_THRESHOLD_NS })
         }
     };
     let policy = match start {
@@ -448,7 +448,7 @@ fn config(name: &str, filter: &str, is_durable: bool, start: &Start) -> Value {
 }
 
 /// The delivery count, stream sequence, consumer sequence and timestamp in an acknowledgement subject.
-fn numbers(ack: &str) -> Option<[u64; 4]> {
+fn parse_ack_subject(ack: &str) -> Option<[u64; 4]> {
     let tokens: Vec<_> = ack.strip_prefix("$JS.ACK.")?.split('.').collect();
     // The long form starts with a domain and an account.
     let mut numbers = tokens

@@ -16,26 +16,26 @@ use mainstem_core::budget::Charge;
 use mainstem_core::{Conn, Traffic};
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::upgrade::WsInfo;
-use mainstem_net::{Accepted, Place, Transport, linger};
+use mainstem_net::{Accepted, SocketPermit, Transport, linger};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
 use self::read::Input;
-use self::write::Io;
+use self::write::IoHandle;
 use crate::embedded::Embedded;
 use crate::local::{Local, Pair};
-use crate::session::{Close, Ended, Front, Hearing, Session};
+use crate::session::{Close, CommonClose, Front, InputDrain, Session};
 
 /// Maximum reads before a connection yields to the worker's other tasks.
-const READS_A_TURN: usize = 4;
+const MAX_READS_PER_POLL: usize = 4;
 /// Interval at which a publisher under backpressure checks whether it may resume.
-const STALL_CHECK: Duration = Duration::from_millis(1);
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Timeout for each closing phase: handling the remaining input, and flushing the final output.
-const FAREWELL: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Immutable properties of a connection.
-pub struct Facts {
+pub struct ConnectionInfo {
     pub peer: SocketAddr,
     pub start: Instant,
     pub started_at: SystemTime,
@@ -50,24 +50,24 @@ pub struct Facts {
 pub struct Connection<S: Session> {
     pub local: Rc<Local<S>>,
     conn: OnceCell<Weak<Conn>>,
-    pub facts: Facts,
+    pub info: ConnectionInfo,
     pub session: RefCell<S>,
     transport: RefCell<Transport>,
     input: RefCell<Input>,
     charge: RefCell<Charge>,
     /// The session paused before it had processed all of `input`. An external event may end the pause without `poll_resume`
     /// being called.
-    has_rest: Cell<bool>,
+    has_unprocessed_input: Cell<bool>,
     waker: RefCell<Option<Waker>>,
     /// Set while the socket's send buffer is full.
     blocked_since: Cell<Option<Instant>>,
     /// The time of the scheduled write deadline check.
-    write_watch: Cell<Option<Instant>>,
+    write_check_at: Cell<Option<Instant>>,
     closing: RefCell<Option<S::Close>>,
     /// A write failed, so the socket is unusable.
     broken: Cell<bool>,
     /// The inbox position that must be reached before the next read, if the last drain stopped early.
-    must_reach: Cell<Option<usize>>,
+    inbox_target: Cell<Option<usize>>,
     pub last_activity: Cell<Instant>,
     pub stalls: Cell<u64>,
     counted: Cell<Traffic>,
@@ -79,17 +79,17 @@ impl<S: Session> Connection<S> {
         let node = local.front.node();
         let greeting = accepted.state;
         let greeted = greeting.is_some();
-        let transport = match Transport::new(accepted.stream, accepted.layers, accepted.place) {
+        let transport = match Transport::new(accepted.stream, accepted.layers, accepted.permit) {
             Ok(transport) => transport,
             Err(error) => {
                 tracing::error!(peer = %accepted.peer, "failed to register a connection for polling: {error}");
                 node.release(local.worker.index());
-                local.front.open().one_less();
+                local.front.connection_count().decrement();
                 return;
             }
         };
         let now = Instant::now();
-        let facts = Facts {
+        let info = ConnectionInfo {
             peer: accepted.peer,
             start: now,
             started_at: SystemTime::now(),
@@ -98,17 +98,17 @@ impl<S: Session> Connection<S> {
             ws: accepted.ws.map(Box::new),
             embedded: None,
         };
-        Self::serve(local, transport, facts, greeting, accepted.early);
+        Self::serve(local, transport, info, greeting, accepted.early);
     }
 
     pub(crate) fn serve(
         local: &Rc<Local<S>>,
         transport: Transport,
-        facts: Facts,
+        info: ConnectionInfo,
         greeting: Option<S::Greeting>,
         early: Vec<u8>,
     ) {
-        let (node, now, greeted) = (local.front.node(), facts.start, greeting.is_some());
+        let (node, now, greeted) = (local.front.node(), info.start, greeting.is_some());
         let id = greeting
             .as_ref()
             .and_then(S::greeted_id)
@@ -117,7 +117,7 @@ impl<S: Session> Connection<S> {
             local: Rc::clone(local),
             conn: OnceCell::new(),
             session: RefCell::new(S::new(&local.front, greeting)),
-            facts,
+            info,
             transport: RefCell::new(transport),
             input: RefCell::new(if early.is_empty() {
                 Input::Empty
@@ -125,19 +125,19 @@ impl<S: Session> Connection<S> {
                 Input::Small(early)
             }),
             charge: RefCell::new(node.budget.charge()),
-            has_rest: Cell::new(false),
+            has_unprocessed_input: Cell::new(false),
             waker: RefCell::default(),
             blocked_since: Cell::new(None),
-            write_watch: Cell::new(None),
+            write_check_at: Cell::new(None),
             closing: RefCell::default(),
             broken: Cell::new(false),
-            must_reach: Cell::new(None),
+            inbox_target: Cell::new(None),
             last_activity: Cell::new(now),
             stalls: Cell::new(0),
             counted: Cell::default(),
         });
         let account = node.accounts.global();
-        let io = Box::new(Io(Rc::downgrade(&connection)));
+        let io = Box::new(IoHandle(Rc::downgrade(&connection)));
         let conn = Conn::new(id, account.id, S::encoder(), io);
         // Only set here.
         let _ = connection.conn.set(Rc::downgrade(&conn));
@@ -155,12 +155,12 @@ impl<S: Session> Connection<S> {
 
     /// Log label: the peer address and connection ID, followed by the client's identity once known.
     pub fn label(&self, conn: &Conn) -> String {
-        let kind = S::kind(self.facts.ws.is_some());
-        let place = format!("{} - {kind}:{}", self.facts.peer, conn.id());
+        let kind = S::kind(self.info.ws.is_some());
+        let prefix = format!("{} - {kind}:{}", self.info.peer, conn.id());
         match self.session.try_borrow() {
-            Ok(session) => place + &session.label(),
+            Ok(session) => prefix + &session.label(),
             // The session is mutably borrowed by the caller, so omit its label.
-            Err(_) => place,
+            Err(_) => prefix,
         }
     }
 
@@ -173,7 +173,7 @@ impl<S: Session> Connection<S> {
         let mut closing = self.closing.borrow_mut();
         if closing
             .as_ref()
-            .is_none_or(|first| reason.hearing() < first.hearing())
+            .is_none_or(|first| reason.input_drain() < first.input_drain())
         {
             *closing = Some(reason);
         }
@@ -213,24 +213,24 @@ impl<S: Session> Connection<S> {
             *waker = Some(cx.waker().clone());
         }
         drop(waker);
-        for _ in 0..READS_A_TURN {
+        for _ in 0..MAX_READS_PER_POLL {
             if self.is_closing() {
                 return Poll::Ready(());
             }
             if self.blocked_since.get().is_some() {
                 self.poll_writable(conn, cx);
             }
-            if self.is_clogged(conn) {
+            if self.is_output_backlogged(conn) {
                 return Poll::Pending;
             }
-            self.must_reach
-                .set(self.local.worker.drain_inbox(self.must_reach.get()));
-            if self.must_reach.get().is_some() {
+            self.inbox_target
+                .set(self.local.worker.drain_inbox(self.inbox_target.get()));
+            if self.inbox_target.get().is_some() {
                 break;
             }
             if self.session.borrow().is_paused() {
                 ready!(S::poll_resume(self, conn, cx));
-                self.handle_rest(conn);
+                self.process_buffered_input(conn);
                 continue;
             }
             if self.local.worker.is_stalled(conn) {
@@ -249,15 +249,15 @@ impl<S: Session> Connection<S> {
     }
 
     /// Processes one more round of the input that is already in a closing connection's socket. Does not wait for more.
-    fn poll_hear_out(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
-        self.transport.borrow_mut().read_unprompted();
-        for _ in 0..READS_A_TURN {
+    fn poll_drain_input(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
+        self.transport.borrow_mut().bypass_readiness();
+        for _ in 0..MAX_READS_PER_POLL {
             let is_paused = self.session.borrow().is_paused();
-            match (self.close_reason().hearing(), is_paused) {
-                (Hearing::Nothing, _) | (Hearing::AtOnce, true) => break,
-                (Hearing::Patiently, true) => {
+            match (self.close_reason().input_drain(), is_paused) {
+                (InputDrain::Discard, _) | (InputDrain::UntilPaused, true) => break,
+                (InputDrain::AcrossPauses, true) => {
                     ready!(S::poll_resume(self, conn, cx));
-                    self.handle_rest(conn);
+                    self.process_buffered_input(conn);
                 }
                 (_, false) => {
                     let Poll::Ready(read) = self.poll_read(conn, cx) else {
@@ -273,17 +273,17 @@ impl<S: Session> Connection<S> {
 
     /// Whether reading should pause because the client is not reading its responses. Write readiness or the write deadline ends
     /// the pause.
-    fn is_clogged(&self, conn: &Conn) -> bool {
+    fn is_output_backlogged(&self, conn: &Conn) -> bool {
         self.blocked_since.get().is_some()
             && (conn.pending_bytes() > self.local.front.node().limits.max_pending_bytes / 2
-                || self.transport.borrow().has_much_wire())
+                || self.transport.borrow().is_wire_buffer_full())
     }
 
     fn poll_stall(&self, stall: &mut Option<Pin<Box<Sleep>>>, cx: &mut Context<'_>) -> Poll<()> {
         let sleep = stall.get_or_insert_with(|| {
             self.stalls.set(self.stalls.get() + 1);
             self.local.front.stalled();
-            Box::pin(tokio::time::sleep(STALL_CHECK))
+            Box::pin(tokio::time::sleep(STALL_POLL_INTERVAL))
         });
         ready!(sleep.as_mut().poll(cx));
         *stall = None;
@@ -292,13 +292,13 @@ impl<S: Session> Connection<S> {
     }
 
     /// Queues the session's final message to the client and detaches the connection from the core.
-    fn explain(&self, conn: &Rc<Conn>) {
-        S::farewell(self, conn, &self.close_reason());
+    fn send_close_reason(&self, conn: &Rc<Conn>) {
+        S::write_close_message(self, conn, &self.close_reason());
         self.local.worker.detach(conn);
         self.local.worker.finish_batch();
     }
 
-    fn poll_farewell(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_final_flush(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
         let reason = self.close_reason();
         if reason.is_slow_consumer() || self.is_drained(conn) {
             return Poll::Ready(());
@@ -321,27 +321,27 @@ impl<S: Session> Connection<S> {
 
     fn close_reason(&self) -> S::Close {
         let reason = self.closing.borrow().clone();
-        reason.unwrap_or_else(|| Ended::Closed.into())
+        reason.unwrap_or_else(|| CommonClose::Closed.into())
     }
 
     /// Closes the transport. Returns the socket for a lingering close if the client may be in the middle of a command and must
     /// still read the close reason.
-    fn hang_up(&self) -> Option<(TcpStream, Option<Place>)> {
+    fn close_transport(&self) -> Option<(TcpStream, Option<SocketPermit>)> {
         let reason = self.close_reason();
         let (code, why) = reason.websocket();
         let mut transport = self.transport.borrow_mut();
         let open = transport.close(code, why);
-        open.filter(|_| reason.is_heard() && !self.broken.get())
+        open.filter(|_| reason.expects_client_to_read() && !self.broken.get())
     }
 
     /// Closes the socket and releases all state.
     fn end(&self, conn: &Rc<Conn>) {
-        drop(self.hang_up());
+        drop(self.close_transport());
         let reason = self.close_reason();
         S::closed(self, conn, &reason);
-        conn.forget_pending();
+        conn.discard_pending();
         self.local.remove(conn.id());
-        self.local.front.open().one_less();
+        self.local.front.connection_count().decrement();
         self.waker.take();
         self.input.take();
         self.charge.borrow_mut().set(0);
@@ -359,20 +359,20 @@ impl<S: Session> Drop for EndGuard<S> {
 
 async fn serve<S: Session>(conn: Rc<Conn>, connection: Rc<Connection<S>>) {
     let _end = EndGuard(Rc::clone(&conn), Rc::clone(&connection));
-    connection.handle_rest(&conn);
+    connection.process_buffered_input(&conn);
     let mut stall = None;
     std::future::poll_fn(|cx| connection.poll(&conn, &mut stall, cx)).await;
-    let heard = std::future::poll_fn(|cx| connection.poll_hear_out(&conn, cx));
+    let drained = std::future::poll_fn(|cx| connection.poll_drain_input(&conn, cx));
     // Input that is not processed before the timeout is discarded.
-    let _ = tokio::time::timeout(FAREWELL, heard).await;
-    connection.explain(&conn);
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
+    connection.send_close_reason(&conn);
     // The timeout keeps a peer that does not read from holding the connection open.
     let _ = tokio::time::timeout(
-        FAREWELL,
-        std::future::poll_fn(|cx| connection.poll_farewell(&conn, cx)),
+        CLOSE_TIMEOUT,
+        std::future::poll_fn(|cx| connection.poll_final_flush(&conn, cx)),
     )
     .await;
-    if let Some((stream, place)) = connection.hang_up() {
-        tokio::task::spawn_local(linger(stream, place));
+    if let Some((stream, permit)) = connection.close_transport() {
+        tokio::task::spawn_local(linger(stream, permit));
     }
 }

@@ -11,10 +11,10 @@ use mainstem_net::Decoded;
 
 use super::Connection;
 use crate::local::READ_BYTES;
-use crate::session::{Ended, Progress, Session};
+use crate::session::{CommonClose, Progress, Session};
 
 /// Maximum allocation based on a client's announced size alone. A larger command's buffer grows as its bytes arrive.
-const ANNOUNCED_BYTES: usize = 2 << 20;
+const MAX_PREALLOCATED_BYTES: usize = 2 << 20;
 
 /// Buffered bytes of an incomplete command.
 #[derive(Default)]
@@ -31,13 +31,13 @@ pub(super) enum Input {
 impl<S: Session> Connection<S> {
     /// Reads once and processes all complete commands. If a pause left input unprocessed, processes that instead.
     pub(super) fn poll_read(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
-        if self.has_rest.get() {
-            self.handle_rest(conn);
+        if self.has_unprocessed_input.get() {
+            self.process_buffered_input(conn);
             return Poll::Ready(Ok(()));
         }
         ready!(self.poll_budget(conn, cx))?;
-        if self.transport.borrow().is_wrapped() {
-            return self.poll_read_wrapped(conn, cx);
+        if self.transport.borrow().is_layered() {
+            return self.poll_read_layered(conn, cx);
         }
         let input = self.input.take();
         match input {
@@ -63,14 +63,14 @@ impl<S: Session> Connection<S> {
     fn process(&self, conn: &Rc<Conn>, data: &[u8], shared: Option<&Bytes>) -> Result<Progress, S::Close> {
         let progress = S::process(self, conn, data, shared)?;
         self.count(|traffic| traffic.in_bytes += progress.used as u64);
-        self.has_rest
+        self.has_unprocessed_input
             .set(progress.used < data.len() && self.session.borrow().is_paused());
         Ok(progress)
     }
 
     /// Records activity and drains the inbox again. Messages from other workers go first, because the client may have known of
     /// them when it wrote.
-    fn has_read(&self) {
+    fn on_read(&self) {
         self.last_activity.set(Instant::now());
         self.local.worker.drain_inbox(None);
     }
@@ -96,12 +96,12 @@ impl<S: Session> Connection<S> {
         };
         let count = read.map_err(read_error::<S>)?;
         if count == 0 {
-            return Poll::Ready(Err(Ended::Closed.into()));
+            return Poll::Ready(Err(CommonClose::Closed.into()));
         }
-        self.has_read();
+        self.on_read();
         let data = &buffer[..kept + count];
         let progress = self.process(conn, data, None)?;
-        self.keep(&data[progress.used..], &progress, input);
+        self.buffer_remainder(&data[progress.used..], &progress, input);
         Poll::Ready(Ok(()))
     }
 
@@ -121,20 +121,20 @@ impl<S: Session> Connection<S> {
             return Poll::Pending;
         };
         if read.map_err(read_error::<S>)? == 0 {
-            return Poll::Ready(Err(Ended::Closed.into()));
+            return Poll::Ready(Err(CommonClose::Closed.into()));
         }
-        self.has_read();
+        self.on_read();
         if buffer.len() < needs {
             *self.input.borrow_mut() = Input::Large { buffer, needs };
             return Poll::Ready(Ok(()));
         }
         let data = buffer.freeze();
         let progress = self.process(conn, &data, Some(&data))?;
-        self.keep(&data[progress.used..], &progress, Input::Empty);
+        self.buffer_remainder(&data[progress.used..], &progress, Input::Empty);
         Poll::Ready(Ok(()))
     }
 
-    fn poll_read_wrapped(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
+    fn poll_read_layered(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
         let mut plain = match self.input.take() {
             Input::Small(kept) => kept,
             _ => self.local.plain.take(),
@@ -144,11 +144,11 @@ impl<S: Session> Connection<S> {
             let mut scratch = self.local.read_buffer.borrow_mut();
             self.transport
                 .borrow_mut()
-                .poll_read_wrapped(cx, &mut scratch, &mut plain)
+                .poll_read_layered(cx, &mut scratch, &mut plain)
         };
         let result = match read {
             Poll::Pending => Poll::Pending,
-            Poll::Ready(read) => Poll::Ready(self.handle_unwrapped(read, &mut plain, kept, conn)),
+            Poll::Ready(read) => Poll::Ready(self.process_decoded(read, &mut plain, kept, conn)),
         };
         if !plain.is_empty() {
             *self.input.borrow_mut() = Input::Small(plain);
@@ -158,7 +158,7 @@ impl<S: Session> Connection<S> {
         result
     }
 
-    fn handle_unwrapped(
+    fn process_decoded(
         &self,
         read: io::Result<Decoded>,
         plain: &mut Vec<u8>,
@@ -170,39 +170,40 @@ impl<S: Session> Connection<S> {
             self.flush_wire(conn);
         }
         let decoded = read.map_err(read_error::<S>)?;
-        self.has_read();
+        self.on_read();
         if plain.len() > kept {
             let progress = self.process(conn, plain, None)?;
             plain.drain(..progress.used);
         }
         match decoded {
             Decoded::Open | Decoded::More => Ok(()),
-            Decoded::Closed => Err(Ended::Closed.into()),
+            Decoded::Closed => Err(CommonClose::Closed.into()),
         }
     }
 
     /// Processes input that was buffered during the handshake or while the session was paused.
-    pub(super) fn handle_rest(&self, conn: &Rc<Conn>) {
-        self.has_rest.set(false);
+    pub(super) fn process_buffered_input(&self, conn: &Rc<Conn>) {
+        self.has_unprocessed_input.set(false);
         let kept = match self.input.take() {
             Input::Empty => return,
             Input::Small(bytes) => bytes,
             Input::Large { buffer, .. } => buffer.into(),
         };
         match self.process(conn, &kept, None) {
-            Ok(progress) => self.keep(&kept[progress.used..], &progress, Input::Empty),
+            Ok(progress) => self.buffer_remainder(&kept[progress.used..], &progress, Input::Empty),
             Err(reason) => self.close(reason),
         }
         self.local.worker.finish_batch();
     }
 
     /// Buffers an incomplete command, reusing the allocation of `old`.
-    fn keep(&self, rest: &[u8], progress: &Progress, old: Input) {
+    fn buffer_remainder(&self, rest: &[u8], progress: &Progress, old: Input) {
         if rest.is_empty() {
             return;
         }
-        if progress.needs > READ_BYTES && !self.transport.borrow().is_wrapped() {
-            let mut buffer = BytesMut::with_capacity(progress.needs.min(ANNOUNCED_BYTES).max(2 * rest.len()));
+        if progress.needs > READ_BYTES && !self.transport.borrow().is_layered() {
+            let mut buffer =
+                BytesMut::with_capacity(progress.needs.min(MAX_PREALLOCATED_BYTES).max(2 * rest.len()));
             buffer.extend_from_slice(rest);
             *self.input.borrow_mut() = Input::Large {
                 buffer,
@@ -221,5 +222,5 @@ impl<S: Session> Connection<S> {
 }
 
 fn read_error<S: Session>(error: io::Error) -> S::Close {
-    Ended::Read(error.to_string()).into()
+    CommonClose::Read(error.to_string()).into()
 }

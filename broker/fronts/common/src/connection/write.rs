@@ -5,10 +5,10 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use mainstem_core::{BufferPool, Conn, ConnIo, Cut, MAX_SLICES, Outbound, Picked, Run};
+use mainstem_core::{BufferPool, Conn, ConnIo, DisconnectReason, MAX_SLICES, Outbound, Run, RunSelection};
 
 use super::Connection;
-use crate::session::{Ended, Front, Session};
+use crate::session::{CommonClose, Front, Session};
 
 impl<S: Session> Connection<S> {
     /// The deadline of the blocked write, if there is one.
@@ -20,7 +20,7 @@ impl<S: Session> Connection<S> {
         loop {
             match self.transport.borrow().poll_writable(cx) {
                 Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(error)) => return self.close(Ended::Write(error.to_string()).into()),
+                Poll::Ready(Err(error)) => return self.close(CommonClose::Write(error.to_string()).into()),
                 Poll::Pending => return,
             }
             self.blocked_since.set(None);
@@ -35,30 +35,30 @@ impl<S: Session> Connection<S> {
     pub(super) fn flush_wire(&self, conn: &Conn) {
         match self.transport.borrow_mut().flush_wire() {
             Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.block(conn.id()),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.mark_blocked(conn.id()),
             Err(error) => {
                 self.broken.set(true);
-                self.close(Ended::Write(error.to_string()).into());
+                self.close(CommonClose::Write(error.to_string()).into());
             }
         }
     }
 
-    fn block(&self, id: u64) {
+    fn mark_blocked(&self, id: u64) {
         if self.blocked_since.get().is_none() {
             self.blocked_since.set(Some(Instant::now()));
-            self.watch_write(id);
+            self.schedule_write_check(id);
             self.wake();
         }
     }
 
     /// Schedules a timer for the write deadline. One pending timer is enough, however often the socket fills.
-    pub fn watch_write(&self, id: u64) {
+    pub fn schedule_write_check(&self, id: u64) {
         let now = Instant::now();
-        if self.write_watch.get().is_some_and(|at| at > now) {
+        if self.write_check_at.get().is_some_and(|at| at > now) {
             return;
         }
         let deadline = self.write_deadline();
-        self.write_watch.set(deadline);
+        self.write_check_at.set(deadline);
         if let Some(deadline) = deadline {
             self.local.timers.schedule(deadline, id);
         }
@@ -74,7 +74,7 @@ impl<S: Session> Connection<S> {
                 let written = transport.try_write(&slices[..count])?;
                 S::sent(self, &slices[..count], written);
                 if tracing::enabled!(tracing::Level::TRACE) {
-                    S::wrote(self, &slices[..count], written);
+                    S::trace_sent(self, &slices[..count], written);
                 }
                 written
             };
@@ -90,9 +90,9 @@ impl<S: Session> Connection<S> {
 }
 
 /// The core's handle to a connection. It is weak, so a cached route does not keep a closed connection alive.
-pub(super) struct Io<S: Session>(pub(super) Weak<Connection<S>>);
+pub(super) struct IoHandle<S: Session>(pub(super) Weak<Connection<S>>);
 
-impl<S: Session> ConnIo for Io<S> {
+impl<S: Session> ConnIo for IoHandle<S> {
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
         let Some(connection) = self.0.upgrade() else {
             return;
@@ -103,18 +103,18 @@ impl<S: Session> ConnIo for Io<S> {
         match connection.write(out, pool) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                connection.block(connection.conn().map_or(0, |conn| conn.id()));
+                connection.mark_blocked(connection.conn().map_or(0, |conn| conn.id()));
             }
             Err(error) => {
                 connection.broken.set(true);
-                connection.close(Ended::Write(error.to_string()).into());
+                connection.close(CommonClose::Write(error.to_string()).into());
             }
         }
     }
 
-    fn cut(&self, reason: Cut) {
+    fn disconnect(&self, reason: DisconnectReason) {
         if let Some(connection) = self.0.upgrade() {
-            connection.close(Ended::from(reason).into());
+            connection.close(CommonClose::from(reason).into());
         }
     }
 
@@ -122,14 +122,14 @@ impl<S: Session> ConnIo for Io<S> {
         if tracing::enabled!(tracing::Level::TRACE)
             && let Some(connection) = self.0.upgrade()
         {
-            S::unsubscribed(&connection, id);
+            S::trace_unsubscribed(&connection, id);
         }
     }
 
-    fn pick(&self, run: &Run<'_>, id: &[u8], own: bool, out: &mut Vec<u8>) -> Picked {
+    fn select(&self, run: &Run<'_>, id: &[u8], own: bool, out: &mut Vec<u8>) -> RunSelection {
         match self.0.upgrade() {
             Some(connection) => S::pick(&connection, run, id, own, out),
-            None => Picked::Written(0),
+            None => RunSelection::Written(0),
         }
     }
 

@@ -59,9 +59,9 @@ impl FromRequest<Registry> for Call {
 
 impl Call {
     /// Runs `render` on a current snapshot, off the async runtime.
-    pub async fn read(self, answer: fn(&Self, &View) -> Reply) -> Reply {
+    pub async fn read(self, render: fn(&Self, &View) -> Reply) -> Reply {
         let view = self.scope.view().await?;
-        compute(move || answer(&self, &view)).await?
+        compute(move || render(&self, &view)).await?
     }
 
     /// Empty if the route has no such parameter.
@@ -154,7 +154,7 @@ fn canonical(raw: Option<Box<RawValue>>, name: &str, code: Code) -> Result<Optio
         .filter(|text| text.len() <= MAX_METADATA_BYTES)
         .and_then(|text| serde_json::from_str(text).ok());
     let mut object: Map<String, Value> = object.ok_or_else(|| {
-        code.because(format!(
+        code.with_message(format!(
             "{name} must be an object of at most {MAX_METADATA_BYTES} bytes"
         ))
     })?;

@@ -42,7 +42,9 @@ pub async fn write_on_leader(
         {
             Ok(response) => return response,
             Err(ForwardError::Unreachable) => {}
-            Err(error) => return Failure::from(Code::Forwarding.because(error.to_string())).into_response(),
+            Err(error) => {
+                return Failure::from(Code::Forwarding.with_message(error.to_string())).into_response();
+            }
         }
     }
     next.run(Request::from_parts(head, body.into())).await

@@ -72,7 +72,7 @@ pub fn array(items: impl Iterator<Item = Reply>) -> Reply {
         out.extend([if out.len() > 1 { "," } else { "" }, &item?]);
         if out.len() > MAX_LIST_BYTES {
             return Err(Code::TooLarge
-                .because(format!(
+                .with_message(format!(
                     "The list exceeds {MAX_LIST_BYTES} bytes: use offset and limit"
                 ))
                 .into());

@@ -17,12 +17,12 @@ fn id(call: &Call) -> Result<SchemaId, Failure> {
     id.map_err(|_| StatusCode::NOT_FOUND.into())
 }
 
-async fn by_id(call: Call, answer: fn(&Call, &View, &Version) -> Reply) -> Reply {
+async fn by_id(call: Call, render: fn(&Call, &View, &Version) -> Reply) -> Reply {
     let (view, version) = call
         .scope
         .by_id(id(&call)?, call.query("subject").unwrap_or_default())
         .await?;
-    compute(move || answer(&call, &view, &version)).await?
+    compute(move || render(&call, &view, &version)).await?
 }
 
 fn uses<'a>(call: &Call, view: &'a View) -> Result<impl Iterator<Item = Version> + use<'a>, Failure> {

@@ -32,14 +32,14 @@ struct ModeBody {
 /// Parses an enum variant, ignoring case. The error lists the valid names.
 fn variant<T: DeserializeOwned>(name: Option<String>, what: &str, code: Code) -> Result<Option<T>, Error> {
     let name = name.map(|name| format!("{name:.100}").to_uppercase());
-    serde_json::from_value(name.into()).map_err(|error| code.because(format!("Invalid {what}: {error}")))
+    serde_json::from_value(name.into()).map_err(|error| code.with_message(format!("Invalid {what}: {error}")))
 }
 
 /// Renders a config. `level_key` names the compatibility field, which is `compatibility` in PUT requests and responses, and
 /// `compatibilityLevel` elsewhere.
-fn show(config: &Config, level: &str) -> Reply {
+fn show(config: &Config, level_key: &str) -> Reply {
     reply(json!({
-        level: config.compatibility,
+        level_key: config.compatibility,
         "compatibilityPolicy": config.policy,
         "compatibilityGroup": config.group,
         "normalize": config.normalize,
@@ -70,7 +70,7 @@ pub async fn set_config(call: Call) -> Reply {
     .any(Option::is_some)
     {
         return Err(Code::NotPermitted
-            .because("Aliases, and default or override metadata and rule sets, are not supported")
+            .with_message("Aliases, and default or override metadata and rule sets, are not supported")
             .into());
     }
     let config = Config {
@@ -89,7 +89,7 @@ pub async fn set_config(call: Call) -> Reply {
     };
     if config == Config::default() {
         return Err(Code::InvalidCompatibility
-            .because("Expected compatibility, compatibilityPolicy, compatibilityGroup or normalize")
+            .with_message("Expected compatibility, compatibilityPolicy, compatibilityGroup or normalize")
             .into());
     }
     call.scope.set_config(call.subject(), config.clone()).await?;
@@ -118,7 +118,7 @@ pub async fn mode(call: Call) -> Reply {
 
 pub async fn set_mode(call: Call) -> Reply {
     let mode = variant(call.body::<ModeBody>()?.mode, "mode", Code::InvalidMode)?;
-    let mode = mode.ok_or_else(|| Code::InvalidMode.because("Expected a mode"))?;
+    let mode = mode.ok_or_else(|| Code::InvalidMode.with_message("Expected a mode"))?;
     call.scope
         .set_mode(call.subject(), mode, call.flag("force"))
         .await?;

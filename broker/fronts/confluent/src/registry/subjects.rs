@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::registry::call::Call;
 use crate::registry::render::{Reply, parse_object, reply};
 
-fn addressed(call: &Call, view: &View, with_deleted: bool) -> Result<Version, Error> {
+fn version_in_path(call: &Call, view: &View, with_deleted: bool) -> Result<Version, Error> {
     view.version(call.subject(), call.path("version").parse()?, with_deleted)
 }
 
@@ -29,17 +29,17 @@ pub async fn versions(call: Call) -> Reply {
 }
 
 pub async fn version(call: Call) -> Reply {
-    call.read(|call, view| call.version(view, &addressed(call, view, call.flag("deleted"))?))
+    call.read(|call, view| call.version(view, &version_in_path(call, view, call.flag("deleted"))?))
         .await
 }
 
 pub async fn text(call: Call) -> Reply {
-    call.read(|call, view| call.text(view, &addressed(call, view, call.flag("deleted"))?))
+    call.read(|call, view| call.text(view, &version_in_path(call, view, call.flag("deleted"))?))
         .await
 }
 
 pub async fn referenced_by(call: Call) -> Reply {
-    call.read(|call, view| call.list(view.referenced_by(&addressed(call, view, true)?)))
+    call.read(|call, view| call.list(view.referenced_by(&version_in_path(call, view, true)?)))
         .await
 }
 
@@ -66,7 +66,7 @@ pub async fn latest_with_metadata(call: Call) -> Reply {
             });
         call.version(
             view,
-            &found.ok_or_else(|| Code::SchemaNotFound.because("No version has this metadata"))?,
+            &found.ok_or_else(|| Code::SchemaNotFound.with_message("No version has this metadata"))?,
         )
     })
     .await

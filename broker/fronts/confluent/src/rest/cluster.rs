@@ -1,6 +1,6 @@
 //! Brokers, replicas and topic settings, as both API versions show them.
 
-use mainstem_streams::Place;
+use mainstem_streams::LeaderLocation;
 use mainstem_topics::{Topic, broker_id, settings};
 use serde::Serialize;
 use wire_kafka::messages::DescribedConfig;
@@ -30,14 +30,14 @@ impl Context {
     /// Returns the placement of the partition named in the path, or else of all partitions.
     pub(crate) fn placements(&self, topic: &Topic) -> Vec<Placement> {
         let streams = self.proxy.topics.streams();
-        let place = |partition| {
+        let placement = |partition| {
             let stream = self
                 .scope()
                 .partition(Some(topic), partition, Topic::may_see)
                 .ok();
-            let leader = match stream.as_ref().map(|stream| streams.place_of(stream)) {
-                Some(Place::Here) => self.broker_id(),
-                Some(Place::There(node)) => broker_id(node),
+            let leader = match stream.as_ref().map(|stream| streams.leader_location(stream)) {
+                Some(LeaderLocation::Local) => self.broker_id(),
+                Some(LeaderLocation::Remote(node)) => broker_id(node),
                 _ => -1,
             };
             let (all, in_sync) = stream
@@ -57,12 +57,12 @@ impl Context {
         self.path
             .partition
             .map_or(0..topic.partitions as i32, |partition| partition..partition + 1)
-            .map(place)
+            .map(placement)
             .collect()
     }
 
     pub(crate) fn settings(&self, topic: &Topic) -> Vec<DescribedConfig> {
-        settings::show(&topic.config, (self.proxy.kafka)().max_batch_bytes)
+        settings::describe(&topic.config, (self.proxy.kafka)().max_batch_bytes)
     }
 
     /// Waits briefly for changes that other nodes have acknowledged. Without a quorum, the local view is served.

@@ -185,7 +185,7 @@ pub(crate) async fn encode(data: Vec<Datum>, mut charge: Charge) -> Result<Vec<R
     let has_schema = data.iter().flatten().any(|(encoder, _)| encoder.schema.is_some());
     let job = move || {
         let mut total = 0;
-        let mut one = |(encoder, json): (Arc<Encoder>, Bytes)| {
+        let mut encode_datum = |(encoder, json): (Arc<Encoder>, Bytes)| {
             if total >= MAX_ENCODED_BYTES {
                 return Err(Code::TOO_LARGE.with("the encoded records are too large"));
             }
@@ -195,7 +195,7 @@ pub(crate) async fn encode(data: Vec<Datum>, mut charge: Charge) -> Result<Vec<R
             encoder.encode(json).inspect(|bytes| total += bytes.len())
         };
         data.into_iter()
-            .map(|datum| datum.map(&mut one).transpose())
+            .map(|datum| datum.map(&mut encode_datum).transpose())
             .collect()
     };
     Ok(if has_schema {

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 use super::no_content;
 use crate::call::{Call, duration};
-use crate::consume::settle::{Action, anywhere};
+use crate::consume::settle::{Action, on_owning_nodes};
 use crate::consume::{DEFAULT_LEASE, MAX_DURATION};
 use crate::error::Result;
 
@@ -47,9 +47,9 @@ pub(super) async fn settle(call: Call) -> Result {
     ];
     let settlements = lists
         .iter()
-        .flat_map(|(action, handles)| handles.iter().map(|handle| action.on(handle)))
+        .flat_map(|(action, handles)| handles.iter().map(|handle| action.for_handle(handle)))
         .collect::<Result<_>>()?;
-    anywhere(&call, settlements).await?;
+    on_owning_nodes(&call, settlements).await?;
     no_content()
 }
 
@@ -60,6 +60,6 @@ pub(super) async fn settle(call: Call) -> Result {
     responses((status = 204, description = "Acknowledged"))
 )]
 pub(super) async fn ack(Path(handle): Path<String>, call: Call) -> Result {
-    anywhere(&call, vec![Action::Ack.on(&handle)?]).await?;
+    on_owning_nodes(&call, vec![Action::Ack.for_handle(&handle)?]).await?;
     no_content()
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use axum::extract::Path;
-use front_clients::amqp::{Client, Publish, short, table};
-use mainstem_queues::{is_log, stream_of};
+use front_clients::amqp::{Client, Publish, check_short_string, table};
+use mainstem_queues::{is_stream_queue, stream_of};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use utoipa::IntoParams;
@@ -112,7 +112,7 @@ pub(super) async fn enqueue(Path(queue): Path<String>, call: Call) -> Result {
 
 fn field(text: Option<&str>) -> Result<Option<ShortBytes<'_>>> {
     Ok(text
-        .map(short)
+        .map(check_short_string)
         .transpose()?
         .map(|text| ShortBytes(text.as_bytes())))
 }
@@ -170,7 +170,7 @@ struct OffsetParams {
 }
 
 /// Whether the queue is a stream queue, which retains messages after delivery. It never redelivers, so readers resume by offset.
-pub(super) fn is_stream_queue(call: &Call, vhost: Option<&str>, queue: &str) -> bool {
+pub(super) fn refers_to_stream_queue(call: &Call, vhost: Option<&str>, queue: &str) -> bool {
     let account = vhost
         .filter(|vhost| *vhost != "/")
         .unwrap_or(&call.principal().account().name);
@@ -180,12 +180,12 @@ pub(super) fn is_stream_queue(call: &Call, vhost: Option<&str>, queue: &str) -> 
         .load()
         .as_ref()
         .and_then(|streams| streams.metadata(account, &stream_of(queue)));
-    metadata.is_some_and(|metadata| is_log(&metadata))
+    metadata.is_some_and(|metadata| is_stream_queue(&metadata))
 }
 
 /// The value of `x-stream-offset`, if the read is a replay.
 fn offset(call: &Call, read: &Read<'_>, queue: &str) -> Result<Option<String>> {
-    let default = is_stream_queue(call, call.query::<VhostParams>()?.vhost.as_deref(), queue)
+    let default = refers_to_stream_queue(call, call.query::<VhostParams>()?.vhost.as_deref(), queue)
         .then(|| "next".to_owned());
     let Some(text) = call.query::<OffsetParams>()?.offset.or(default) else {
         return Ok(None);

@@ -17,7 +17,7 @@ use crate::consume::subscription::Options;
 use crate::consume::{self, AckMode, Read, ReadParams, UNKNOWN_BACKLOG};
 use crate::error::{Error, Result};
 use crate::publish::{HeaderParams, KeyParams, Published, idempotency};
-use crate::session::remote::holder;
+use crate::session::remote::session_owner;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -51,7 +51,7 @@ struct PublishParams {
 pub(super) async fn publish(Path(topic): Path<String>, call: Call) -> Result {
     let (mut params, call) = (call.query::<PublishParams>()?, &Arc::new(call));
     if let Some(client_id) = &params.client_id
-        && let Some(node) = holder(call, client_id).await
+        && let Some(node) = session_owner(call, client_id).await
     {
         return call.forward(node).await;
     }
@@ -68,7 +68,16 @@ pub(super) async fn publish(Path(topic): Path<String>, call: Call) -> Result {
                 )
                 .await?;
             }
-            None => send(&mut temporary(call, None).await?, call, &topic, &params, &id).await?,
+            None => {
+                send(
+                    &mut connect_temporary(call, None).await?,
+                    call,
+                    &topic,
+                    &params,
+                    &id,
+                )
+                .await?
+            }
         }
         Ok(Published {
             is_unconfirmed,
@@ -78,7 +87,7 @@ pub(super) async fn publish(Path(topic): Path<String>, call: Call) -> Result {
     .await
 }
 
-async fn temporary(call: &Call, window: Option<u16>) -> Result<Client> {
+async fn connect_temporary(call: &Call, window: Option<u16>) -> Result<Client> {
     Ok(Client::connect(
         call.clients(),
         call.principal(),
@@ -163,7 +172,7 @@ pub(super) async fn read(Path(topic): Path<String>, call: Call) -> Result {
         },
     )?;
     if let Some(client_id) = params.client_id.take() {
-        if let Some(node) = holder(&call, &client_id).await {
+        if let Some(node) = session_owner(&call, &client_id).await {
             return call.forward(node).await;
         }
         let session = sessions::find(&call, &client_id).await?;
@@ -177,7 +186,7 @@ pub(super) async fn read(Path(topic): Path<String>, call: Call) -> Result {
     if let Some(response) = read.resume().await? {
         return Ok(response);
     }
-    let mut client = temporary(&call, Some(read.mode.max)).await?;
+    let mut client = connect_temporary(&call, Some(read.mode.max)).await?;
     subscribe(&mut client, &filters, &params).await?;
     read.start(
         Source::Mqtt(Box::new(client), filters),
@@ -226,7 +235,7 @@ pub(super) async fn unsubscribe(Path(topic): Path<String>, call: Call) -> Result
         } => client_id,
         _ => return Err(Error::invalid("pass either cursor or client_id")),
     };
-    if let Some(node) = holder(&call, &client_id).await {
+    if let Some(node) = session_owner(&call, &client_id).await {
         return call.forward(node).await;
     }
     let session = sessions::find(&call, &client_id).await?;

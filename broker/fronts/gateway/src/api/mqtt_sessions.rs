@@ -19,7 +19,7 @@ use crate::consume::source::Source;
 use crate::consume::subscription::{self, Command, Handle, MqttJob, Options};
 use crate::consume::{self, AckMode, MAX_DURATION, Read, ReadParams, UNKNOWN_BACKLOG};
 use crate::error::{Error, Result};
-use crate::session::remote::holder;
+use crate::session::remote::session_owner;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const DURABLE_EXPIRY_S: u32 = 24 * 3600;
@@ -83,7 +83,7 @@ pub(super) fn seconds(name: &str, text: Option<&str>) -> Result<Option<u32>> {
 )]
 pub(super) async fn open_session(Path(client_id): Path<String>, call: Call) -> Result {
     let session: Session = call.json()?;
-    if let Some(node) = holder(&call, &client_id).await {
+    if let Some(node) = session_owner(&call, &client_id).await {
         return call.forward(node).await;
     }
     let will = session.will.as_ref();
@@ -131,7 +131,7 @@ pub(super) async fn open_session(Path(client_id): Path<String>, call: Call) -> R
     let connected = Connected {
         session_present: client.session_present,
     };
-    hold(&call, client, keep)?;
+    register_session(&call, client, keep)?;
     Ok(Json(connected).into_response())
 }
 
@@ -144,7 +144,7 @@ pub(super) async fn open_session(Path(client_id): Path<String>, call: Call) -> R
 )]
 pub(super) async fn read_session(Path(client_id): Path<String>, call: Call) -> Result {
     let read = Read::new(&call, AckMode::Manual)?;
-    match holder(&call, &client_id).await {
+    match session_owner(&call, &client_id).await {
         Some(node) => call.forward(node).await,
         None => read.join(&find(&call, &client_id).await?).await,
     }
@@ -165,7 +165,7 @@ struct CloseParams {
 )]
 pub(super) async fn close_session(Path(client_id): Path<String>, call: Call) -> Result {
     let params: CloseParams = call.query()?;
-    if let Some(node) = holder(&call, &client_id).await {
+    if let Some(node) = session_owner(&call, &client_id).await {
         return call.forward(node).await;
     }
     disconnect(&call, &client_id).await;
@@ -184,12 +184,16 @@ pub(super) async fn close_session(Path(client_id): Path<String>, call: Call) -> 
 }
 
 async fn disconnect(call: &Call, client_id: &str) {
-    if let Some(session) = call.gateway.subscriptions.named(call.principal(), client_id) {
-        session.ask(Command::Close).await;
+    if let Some(session) = call
+        .gateway
+        .subscriptions
+        .get_by_name(call.principal(), client_id)
+    {
+        session.request(Command::Close).await;
     }
 }
 
-fn hold(call: &Call, client: Client, keep: Duration) -> Result<Handle> {
+fn register_session(call: &Call, client: Client, keep: Duration) -> Result<Handle> {
     let options = Options {
         keep,
         name: Some(client.client_id.clone()),
@@ -201,7 +205,11 @@ fn hold(call: &Call, client: Client, keep: Duration) -> Result<Handle> {
 
 /// Returns the session connected on this node, or else resumes the stored session.
 pub(super) async fn find(call: &Call, client_id: &str) -> Result<Handle> {
-    if let Some(session) = call.gateway.subscriptions.named(call.principal(), client_id) {
+    if let Some(session) = call
+        .gateway
+        .subscriptions
+        .get_by_name(call.principal(), client_id)
+    {
         return Ok(session);
     }
     let client = Client::connect(
@@ -215,7 +223,7 @@ pub(super) async fn find(call: &Call, client_id: &str) -> Result<Handle> {
     )
     .await?;
     match client.session_present {
-        true => hold(call, client, KEEP_ALIVE),
+        true => register_session(call, client, KEEP_ALIVE),
         false => Err(Error::not_found(format!(
             "session {client_id:?} does not exist or has expired: create it with PUT"
         ))),
@@ -224,7 +232,7 @@ pub(super) async fn find(call: &Call, client_id: &str) -> Result<Handle> {
 
 pub(super) async fn run(session: &Handle, job: MqttJob) -> Result<()> {
     session
-        .ask(|reply| Command::Mqtt(job, reply))
+        .request(|reply| Command::Mqtt(job, reply))
         .await
         .ok_or_else(consume::ended)?
 }

@@ -9,7 +9,7 @@ use front_clients::stomp::Client;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::amqp::is_stream_queue;
+use super::amqp::refers_to_stream_queue;
 use super::no_content;
 use crate::call::{Call, duration};
 use crate::consume::response::Messages;
@@ -116,7 +116,7 @@ pub(super) async fn read(Path(destination): Path<String>, call: Call) -> Result 
     let client = Box::new(subscribe(&call, &destination, &params, read.mode.max).await?);
     let options = Options {
         is_durable: params.durable.is_some()
-            || queue_of(&destination).is_some_and(|queue| !is_stream_queue(&call, None, queue)),
+            || queue_of(&destination).is_some_and(|queue| !refers_to_stream_queue(&call, None, queue)),
         latency: if is_live(&destination, &params) {
             Duration::ZERO
         } else {
@@ -153,12 +153,12 @@ fn is_live(destination: &str, params: &SubscribeParams) -> bool {
 }
 
 async fn subscribe(call: &Call, destination: &str, params: &SubscribeParams, window: u16) -> Result<Client> {
-    let (more, window) = (call.user_headers()?, window.to_string());
+    let (user_headers, window) = (call.user_headers()?, window.to_string());
     if queue_of(destination).is_some() && params.durable.is_some() {
         return Err(Error::invalid("durable applies to topics and exchanges"));
     }
     if queue_of(destination).is_none()
-        && more
+        && user_headers
             .iter()
             .any(|(name, _)| matches!(&**name, "durable" | "persistent" | "auto-delete"))
     {
@@ -180,7 +180,7 @@ async fn subscribe(call: &Call, destination: &str, params: &SubscribeParams, win
     headers.extend(params.selector.as_deref().map(|selector| ("selector", selector)));
     headers.extend(params.durable.iter().flat_map(|_| DURABLE));
     let mut client = Client::connect(call.clients(), call.principal()).await?;
-    client.call("SUBSCRIBE", &headers, &more).await?;
+    client.call("SUBSCRIBE", &headers, &user_headers).await?;
     Ok(client)
 }
 
@@ -298,7 +298,7 @@ struct AckParams {
     responses((status = 204, description = "Done"))
 )]
 pub(super) async fn ack(call: Call) -> Result {
-    answer(&call, Action::Ack).await
+    settle_message(&call, Action::Ack).await
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -316,7 +316,7 @@ struct NackParams {
 )]
 pub(super) async fn nack(call: Call) -> Result {
     let NackParams { requeue } = call.query()?;
-    answer(
+    settle_message(
         &call,
         if requeue.unwrap_or(true) {
             Action::Nack
@@ -327,16 +327,16 @@ pub(super) async fn nack(call: Call) -> Result {
     .await
 }
 
-async fn answer(call: &Call, action: Action) -> Result {
+async fn settle_message(call: &Call, action: Action) -> Result {
     let params: AckParams = call.query()?;
-    let settlements = vec![action.on(&params.handle)?];
+    let settlements = vec![action.for_handle(&params.handle)?];
     match params.transaction {
         Some(text) => drop(
             Step::Add(settlements)
                 .run(call, Token::parse("transaction", &text)?)
                 .await?,
         ),
-        None => settle::anywhere(call, settlements).await?,
+        None => settle::on_owning_nodes(call, settlements).await?,
     }
     no_content()
 }

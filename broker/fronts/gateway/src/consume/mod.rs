@@ -1,10 +1,10 @@
 //! Read logic shared by all protocols: batches, long polls, event streams and resumption.
 
-mod ledger;
 pub(crate) mod response;
 pub(crate) mod settle;
 pub(crate) mod source;
 pub(crate) mod subscription;
+mod tracker;
 
 use std::time::Duration;
 
@@ -194,7 +194,7 @@ impl<'a> Read<'a> {
             batches: sender,
         };
         let Some(cursor) = handle
-            .ask(|reply| Command::Attach(reader, reply))
+            .request(|reply| Command::Attach(reader, reply))
             .await
             .transpose()?
         else {
@@ -238,6 +238,6 @@ pub(crate) async fn close(call: &Call, cursor: &str) -> Result {
         .subscriptions
         .get(call.principal(), token.id)
         .ok_or_else(|| Error::not_found("the subscription is unknown or has ended"))?;
-    handle.ask(Command::Close).await;
+    handle.request(Command::Close).await;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

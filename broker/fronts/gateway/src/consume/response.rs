@@ -16,8 +16,8 @@ use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 use utoipa::ToSchema;
 
-use super::ledger::Delivery;
 use super::source::position;
+use super::tracker::Delivery;
 use crate::error::{Error, Result};
 use crate::session::token::Token;
 

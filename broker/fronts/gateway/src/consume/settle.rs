@@ -31,7 +31,7 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    pub(crate) fn on(self, handle: &str) -> Result<Settlement> {
+    pub(crate) fn for_handle(self, handle: &str) -> Result<Settlement> {
         Ok(Settlement {
             handle: Token::parse("handle", handle)?,
             action: self,
@@ -39,16 +39,16 @@ impl Action {
     }
 }
 
-pub(crate) fn too_many() -> Error {
+pub(crate) fn too_many_handles() -> Error {
     Error::invalid(format!(
         "a request or transaction settles at most {MAX_HANDLES} handles"
     ))
 }
 
 /// Applies each settlement on the node that owns its subscription. The error lists the handles that were not settled.
-pub(crate) async fn anywhere(call: &Call, settlements: Vec<Settlement>) -> Result<()> {
+pub(crate) async fn on_owning_nodes(call: &Call, settlements: Vec<Settlement>) -> Result<()> {
     if settlements.len() > MAX_HANDLES {
-        return Err(too_many());
+        return Err(too_many_handles());
     }
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for settlement in settlements {
@@ -84,11 +84,11 @@ pub(crate) async fn anywhere(call: &Call, settlements: Vec<Settlement>) -> Resul
 }
 
 /// Settles deliveries of a subscription on this node. Returns the handles that are not leased to the caller.
-pub(crate) async fn here(call: &Call, id: u64, settlements: Vec<Settlement>) -> Result<Vec<Token>> {
+pub(crate) async fn on_this_node(call: &Call, id: u64, settlements: Vec<Settlement>) -> Result<Vec<Token>> {
     let all = handles(&settlements);
     match call.gateway.subscriptions.get(call.principal(), id) {
         Some(subscription) => subscription
-            .ask(|reply| Command::Settle(settlements, reply))
+            .request(|reply| Command::Settle(settlements, reply))
             .await
             .unwrap_or(Ok(all)),
         None => Ok(all),

@@ -14,7 +14,7 @@ use mainstem_core::reserved;
 use mainstem_record::Origin;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::table::{Expected, Schema};
-use mainstem_streams::{Error as StreamError, Place, Streams};
+use mainstem_streams::{Error as StreamError, LeaderLocation, Streams};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -30,7 +30,7 @@ const TABLE: Schema = Schema {
 };
 const PREFIX: &str = "$MAINSTEM.http.keys.";
 const TABLE_TIMEOUT: Duration = Duration::from_secs(8);
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_AGE_NS: i64 = 3_600_000_000_000;
 const MAX_ROWS: i64 = 250_000;
 const MAX_KEY_BYTES: usize = 255;
@@ -78,7 +78,7 @@ pub(crate) async fn once<F: Future<Output = Result<Published>>>(
         loop {
             match record(&streams, &account, &key, &row).await {
                 Err(StreamError::NotAvailable | StreamError::OutcomeUnknown | StreamError::Moving) => {
-                    sleep(RETRY).await
+                    sleep(RETRY_DELAY).await
                 }
                 Err(error) => return tracing::debug!(account, "idempotency key was not recorded: {error}"),
                 Ok(()) => return,
@@ -93,8 +93,8 @@ pub(crate) async fn once<F: Future<Output = Result<Published>>>(
 async fn look_up(call: &Call, streams: &Streams, id: &str) -> Option<Published> {
     let account = &call.principal().account().name;
     let row = loop {
-        let node = match streams.place(account, TABLE.stream) {
-            Some(Place::There(leader)) if !streams.has_replica(account, TABLE.stream) => {
+        let node = match streams.leader_location_by_name(account, TABLE.stream) {
+            Some(LeaderLocation::Remote(leader)) if !streams.has_replica(account, TABLE.stream) => {
                 (!call.caller.is_forwarded()).then_some(leader)?
             }
             _ => streams.node_id(),
@@ -104,7 +104,7 @@ async fn look_up(call: &Call, streams: &Streams, id: &str) -> Option<Published> 
             .await
         {
             Ok(row) => break row?,
-            Err(_) => sleep(RETRY).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     };
     let (published, is_unconfirmed) = serde_json::from_str(&row).ok()?;
@@ -126,7 +126,7 @@ pub(crate) async fn read_row(call: &Call, id: &str) -> Result<Option<String>> {
         return Ok(None);
     }
     let row = TABLE
-        .of(&streams, account)
+        .table(&streams, account)
         .get(&format!("{PREFIX}{id}"))
         .await
         .map_err(Error::unavailable)?;
@@ -135,7 +135,7 @@ pub(crate) async fn read_row(call: &Call, id: &str) -> Result<Option<String>> {
 
 async fn record(streams: &Streams, account: &str, key: &str, row: &str) -> Result<(), StreamError> {
     if streams.find(account, TABLE.stream).is_err() {
-        if streams.level_5().await?.is_none() {
+        if streams.require_format_5().await?.is_none() {
             return Ok(());
         }
         let config = StreamConfig {
@@ -147,10 +147,10 @@ async fn record(streams: &Streams, account: &str, key: &str, row: &str) -> Resul
             max_msgs_per_subject: 1,
             ..StreamConfig::default()
         };
-        streams.provide(account, &config).await?;
+        streams.get_or_create(account, &config).await?;
     }
     TABLE
-        .of(streams, account)
+        .table(streams, account)
         .compare_and_set(key, b"", row.as_bytes(), Expected::Row(0))
         .await
         .map(drop)

@@ -102,7 +102,7 @@ impl<T: Clone> Registry<T> {
         open.or_else(|| state.retired.get(&(owner, id))).cloned()
     }
 
-    pub(crate) fn named(&self, principal: &Principal, name: &str) -> Option<T> {
+    pub(crate) fn get_by_name(&self, principal: &Principal, name: &str) -> Option<T> {
         let id = *self.0.lock().names.get(&(owner(principal), name.to_owned()))?;
         self.get(principal, id)
     }

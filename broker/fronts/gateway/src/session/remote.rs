@@ -59,11 +59,11 @@ impl Operation {
 
     async fn run_here(self, call: &Call) -> Result<Value> {
         Ok(match self {
-            Self::Settle(id, settlements) => json!(settle::here(call, id, settlements).await?),
+            Self::Settle(id, settlements) => json!(settle::on_this_node(call, id, settlements).await?),
             Self::Holds(name) => json!(
                 call.gateway
                     .subscriptions
-                    .named(call.principal(), &name)
+                    .get_by_name(call.principal(), &name)
                     .is_some()
             ),
             Self::Completed(id) => json!(idempotency::read_row(call, &id).await?),
@@ -83,22 +83,28 @@ pub(crate) async fn serve(call: Call) -> Result<Json<Value>> {
 }
 
 /// Returns the peer on which the caller's MQTT session is connected, if it responds in time.
-pub(crate) async fn holder(call: &Call, name: &str) -> Option<u64> {
-    if call.caller.is_forwarded() || call.gateway.subscriptions.named(call.principal(), name).is_some() {
+pub(crate) async fn session_owner(call: &Call, name: &str) -> Option<u64> {
+    if call.caller.is_forwarded()
+        || call
+            .gateway
+            .subscriptions
+            .get_by_name(call.principal(), name)
+            .is_some()
+    {
         return None;
     }
-    let ask = |node| async move {
+    let query = |node| async move {
         matches!(Operation::Holds(name.to_owned()).run(call, node).await, Ok(true)).then_some(node)
     };
-    let answers: FuturesUnordered<_> = call
+    let responses: FuturesUnordered<_> = call
         .clients()
         .streams
         .load_full()?
-        .others()
+        .connected_peers()
         .into_iter()
-        .map(|(node, _)| ask(node))
+        .map(|(node, _)| query(node))
         .collect();
-    tokio::time::timeout(SEARCH_TIMEOUT, answers.filter_map(std::future::ready).next())
+    tokio::time::timeout(SEARCH_TIMEOUT, responses.filter_map(std::future::ready).next())
         .await
         .ok()?
 }

@@ -117,7 +117,7 @@ pub(crate) async fn commit(call: Call, token: Token) -> Result<()> {
         })
         .collect();
     if !before.is_committed
-        && let Err(error) = settle::anywhere(&call, extensions).await
+        && let Err(error) = settle::on_owning_nodes(&call, extensions).await
     {
         Step::Abort.run(&call, token).await?;
         return Err(Error {
@@ -125,7 +125,7 @@ pub(crate) async fn commit(call: Call, token: Token) -> Result<()> {
             ..Error::conflict(format!("the transaction was aborted: {}", error.error))
         });
     }
-    match settle::anywhere(&call, Step::Commit.run(&call, token).await?.settlements).await {
+    match settle::on_owning_nodes(&call, Step::Commit.run(&call, token).await?.settlements).await {
         // An earlier commit attempt already settled the handles.
         Err(error) if before.is_committed && error.status == 404 => Ok(()),
         Err(error) => Err(Error {
@@ -150,7 +150,7 @@ impl Transaction {
             (_, Err(error)) => return Err(error.clone()),
             (Step::Inspect, _) => {}
             (Step::Add(more), _) if self.progress.settlements.len() + more.len() > MAX_HANDLES => {
-                return Err(settle::too_many());
+                return Err(settle::too_many_handles());
             }
             (Step::Add(more), _) => self.progress.settlements.extend(more),
             (Step::Abort, _) => self.client = Err(Error::conflict("the transaction was aborted")),

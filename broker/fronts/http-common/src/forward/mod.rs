@@ -15,7 +15,7 @@ use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
 use mainstem_core::auth::Principal;
 use mainstem_rpc::http::{ForwardRequest, ForwardResponse, Header, HttpRequest, Identity};
-use mainstem_streams::{Error, Level4};
+use mainstem_streams::{Error, Format4};
 
 pub use self::relay::Relay;
 use crate::app::Rejection;
@@ -60,9 +60,9 @@ impl Caller {
             .load_full()
             .filter(|_| !self.is_forwarded)
             .ok_or(ForwardError::Unreachable)?;
-        let level = relay
+        let format = relay
             .streams
-            .level_5()
+            .require_format_5()
             .await
             .ok()
             .flatten()
@@ -82,7 +82,7 @@ impl Caller {
         };
         let mut exchange = Exchange {
             relay,
-            level: level.into(),
+            format: format.into(),
             node,
             id: rand::random(),
             has_ended: false,
@@ -112,7 +112,7 @@ impl Caller {
 
 struct Exchange {
     relay: Arc<Relay>,
-    level: Level4,
+    format: Format4,
     node: u64,
     id: u64,
     has_ended: bool,
@@ -125,7 +125,7 @@ impl Exchange {
             request,
             cancel: false,
         };
-        match self.relay.streams.call(self.level, self.node, &call).await {
+        match self.relay.streams.call(self.format, self.node, &call).await {
             Ok(part) => {
                 self.has_ended = part.end;
                 Ok(part)
@@ -139,7 +139,7 @@ impl Exchange {
 impl Drop for Exchange {
     fn drop(&mut self) {
         if !self.has_ended {
-            let (streams, level, node) = (Arc::clone(&self.relay.streams), self.level, self.node);
+            let (streams, format, node) = (Arc::clone(&self.relay.streams), self.format, self.node);
             let call = ForwardRequest {
                 exchange: self.id,
                 request: None,
@@ -147,7 +147,7 @@ impl Drop for Exchange {
             };
             self.relay
                 .runtime
-                .spawn(async move { streams.call(level, node, &call).await });
+                .spawn(async move { streams.call(format, node, &call).await });
         }
     }
 }

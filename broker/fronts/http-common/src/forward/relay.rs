@@ -25,9 +25,9 @@ use crate::caller::Caller;
 use crate::front::Front;
 
 /// Maximum wait before responding to a pull, well below the call's timeout.
-const PULL_WAIT: Duration = Duration::from_secs(6);
+const MAX_PULL_WAIT: Duration = Duration::from_secs(6);
 /// An exchange that is not pulled for this long is cancelled.
-const ABANDONED: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Chunks that are ready are combined up to this size.
 const PART_BYTES: usize = 64 << 10;
 
@@ -100,7 +100,7 @@ impl Relay {
             let (sender, pulls) = mpsc::channel(1);
             self.exchanges.lock().insert(id, sender);
             self.runtime.spawn(async move {
-                answer(pulls, Box::pin(response).map(parts).flatten_stream()).await;
+                serve_pulls(pulls, Box::pin(response).map(parts).flatten_stream()).await;
                 relay.exchanges.lock().remove(&id);
                 drop(in_progress);
             });
@@ -142,15 +142,18 @@ impl Relay {
 }
 
 /// Answers each pull with the next part, until the last one or a cancellation.
-async fn answer(mut pulls: mpsc::Receiver<Pull>, parts: impl Stream<Item = ForwardResponse>) -> Option<()> {
+async fn serve_pulls(
+    mut pulls: mpsc::Receiver<Pull>,
+    parts: impl Stream<Item = ForwardResponse>,
+) -> Option<()> {
     let mut parts = pin!(parts);
     loop {
-        let pull = timeout(ABANDONED, pulls.recv()).await.ok()??;
+        let pull = timeout(IDLE_TIMEOUT, pulls.recv()).await.ok()??;
         let part = tokio::select! {
             biased;
             _ = pulls.recv() => return None,
             part = parts.next() => part?,
-            () = sleep(PULL_WAIT) => ForwardResponse::default(),
+            () = sleep(MAX_PULL_WAIT) => ForwardResponse::default(),
         };
         let is_last = part.end;
         pull.send(part).ok().filter(|()| !is_last)?;

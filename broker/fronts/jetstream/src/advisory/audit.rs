@@ -44,7 +44,7 @@ impl JetStream {
             } else {
                 MAX_BODY_BYTES
             };
-            let [sent, answered] = [&request.body[..], response]
+            let [request_text, response_text] = [&request.body[..], response]
                 .map(|bytes| String::from_utf8_lossy(if bytes.len() <= limit { bytes } else { &[] }));
             let audit = Audit {
                 server: &self.front.server_name(),
@@ -54,8 +54,8 @@ impl JetStream {
                     user: request.user.as_deref(),
                 },
                 subject: format!("{PREFIX}{}", request.subject),
-                request: sent,
-                response: answered,
+                request: request_text,
+                response: response_text,
             };
             body("api_audit", audit, self.config.domain.as_deref())
         });

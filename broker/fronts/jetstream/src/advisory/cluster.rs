@@ -17,13 +17,13 @@ impl JetStream {
                 group,
             } => self.announce_leadership(stream, consumer, group),
             ClusterEvent::MetadataLeader => {
-                self.tell_system("DOMAIN.LEADER_ELECTED", "domain_leader_elected", || {
+                self.advise_system_account("DOMAIN.LEADER_ELECTED", "domain_leader_elected", || {
                     let replicas = self.metadata_replicas();
                     json!({"leader": front.server_name(), "replicas": replicas, "cluster": cluster})
                 });
             }
             ClusterEvent::DiskFull => {
-                self.tell_system("SERVER.OUT_OF_STORAGE", "server_out_of_space", || {
+                self.advise_system_account("SERVER.OUT_OF_STORAGE", "server_out_of_space", || {
                     let server = front.server_name();
                     json!({"server": server, "server_id": front.server_id, "cluster": cluster})
                 });
@@ -33,7 +33,7 @@ impl JetStream {
 
     /// `node` is the name or ID that the operator gave.
     pub(crate) fn announce_removal(&self, node: &str) {
-        self.tell_system(
+        self.advise_system_account(
             "SERVER.REMOVED",
             "server_removed",
             || json!({"server": node, "server_id": node, "cluster": self.front.cluster()}),
@@ -41,7 +41,7 @@ impl JetStream {
     }
 
     pub(crate) fn announce_api_limit(&self, dropped: u64) {
-        self.tell_system(
+        self.advise_system_account(
             "API.LIMIT_REACHED",
             "api_limit_reached",
             || json!({"server": self.front.server_name(), "dropped": dropped}),
@@ -80,15 +80,15 @@ impl JetStream {
             }
             fields
         };
-        self.tell(account, &subject, kind, || fields(None));
-        self.tell_system(&subject, kind, || fields(Some(account)));
+        self.advise_account(account, &subject, kind, || fields(None));
+        self.advise_system_account(&subject, kind, || fields(Some(account)));
     }
 
-    fn tell_system(&self, subject: &str, kind: &str, fields: impl FnOnce() -> Value) {
-        self.tell(&self.front.system_account, subject, kind, fields);
+    fn advise_system_account(&self, subject: &str, kind: &str, fields: impl FnOnce() -> Value) {
+        self.advise_account(&self.front.system_account, subject, kind, fields);
     }
 
-    fn tell(&self, account: &str, subject: &str, kind: &str, fields: impl FnOnce() -> Value) {
+    fn advise_account(&self, account: &str, subject: &str, kind: &str, fields: impl FnOnce() -> Value) {
         let body = || body(kind, fields(), self.config.domain.as_deref());
         self.publish_advisory(&self.account(account), &format!("{PREFIX}.{subject}"), body);
     }

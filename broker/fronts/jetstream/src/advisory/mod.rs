@@ -114,7 +114,7 @@ pub(crate) fn message(account: &str, advisory: &Advisory, domain: Option<&str>) 
                 deliveries: *deliveries,
                 reason: "",
             };
-            of_delivery("MAX_DELIVERIES", "max_deliver", &delivery, domain)
+            delivery_event("MAX_DELIVERIES", "max_deliver", &delivery, domain)
         }
         Advisory::Terminated {
             stream,
@@ -132,7 +132,7 @@ pub(crate) fn message(account: &str, advisory: &Advisory, domain: Option<&str>) 
                 deliveries: *deliveries,
                 reason,
             };
-            of_delivery("MSG_TERMINATED", "terminated", &delivery, domain)
+            delivery_event("MSG_TERMINATED", "terminated", &delivery, domain)
         }
         Advisory::Acknowledged {
             stream,
@@ -168,7 +168,7 @@ pub(crate) fn message(account: &str, advisory: &Advisory, domain: Option<&str>) 
                 deliveries: *deliveries,
                 reason: "",
             };
-            of_delivery("MSG_NAKED", "nak", &delivery, domain)
+            delivery_event("MSG_NAKED", "nak", &delivery, domain)
         }
     }
 }
@@ -255,7 +255,12 @@ fn consumer_event(
     )
 }
 
-fn of_delivery(event: &str, kind: &str, delivery: &Delivery<'_>, domain: Option<&str>) -> (String, Vec<u8>) {
+fn delivery_event(
+    event: &str,
+    kind: &str,
+    delivery: &Delivery<'_>,
+    domain: Option<&str>,
+) -> (String, Vec<u8>) {
     let subject = format!(
         "{PREFIX}.CONSUMER.{event}.{}.{}",
         delivery.stream, delivery.consumer
@@ -290,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subjects_and_bodies() {
+    fn advisories_have_nats_server_subjects_and_bodies() {
         let advisory = Advisory::Terminated {
             stream: "S".into(),
             consumer: "c".into(),

@@ -18,7 +18,7 @@ use crate::guard::ApiGuard;
 use crate::headers;
 use crate::subject::PREFIX;
 
-pub(super) struct Requester {
+pub(super) struct TransferRequester {
     front: Arc<FrontContext>,
     principal: Principal,
     is_cluster: bool,
@@ -27,8 +27,8 @@ pub(super) struct Requester {
     body: Bytes,
 }
 
-impl Requester {
-    pub(super) fn of(
+impl TransferRequester {
+    pub(super) fn authorize(
         front: &Arc<FrontContext>,
         request: &Request,
         transfer: Transfer<'_>,
@@ -122,7 +122,7 @@ impl Requester {
     }
 }
 
-impl Permissions for Requester {
+impl Permissions for TransferRequester {
     fn allows_account(&self, account: &str) -> bool {
         account == GLOBAL_ACCOUNT || self.is_operator()
     }

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use self::access::Requester;
+use self::access::TransferRequester;
 use super::api::Request;
 use super::error::ApiError;
 use super::json::time::Time;
@@ -39,10 +39,10 @@ pub(crate) struct Transfer<'a> {
 }
 
 #[derive(Default)]
-pub(super) struct Slots(Mutex<HashMap<AccountId, Arc<Semaphore>>>);
+pub(super) struct TransferSlots(Mutex<HashMap<AccountId, Arc<Semaphore>>>);
 
-impl Slots {
-    fn take(&self, account: AccountId) -> Result<OwnedSemaphorePermit, Error> {
+impl TransferSlots {
+    fn try_acquire(&self, account: AccountId) -> Result<OwnedSemaphorePermit, Error> {
         let mut slots = self.0.lock();
         let slots = slots
             .entry(account)
@@ -54,17 +54,17 @@ impl Slots {
 }
 
 /// Answers the request and starts its transfer. Returns whether it failed.
-pub(super) async fn answer(jetstream: &Arc<JetStream>, request: &Request, transfer: Transfer<'_>) -> bool {
+pub(super) async fn handle(jetstream: &Arc<JetStream>, request: &Request, transfer: Transfer<'_>) -> bool {
     let started = match Session::open(jetstream, request, transfer) {
         Ok(session) if transfer.is_restore => Box::pin(receive::start(session, request)).await,
         Ok(session) => Box::pin(send::start(session, request)).await,
         Err(error) => Err(error),
     };
     let Err(error) = started else { return false };
-    if !request.reply.is_empty() && error.is_answered() {
+    if !request.reply.is_empty() && error.should_respond() {
         let json = match transfer.is_restore {
-            true => api_json::answer::<receive::Accepted>("stream_restore", &Err(error)),
-            false => api_json::answer::<()>("stream_snapshot", &Err(error)),
+            true => api_json::encode_response::<receive::Accepted>("stream_restore", &Err(error)),
+            false => api_json::encode_response::<()>("stream_snapshot", &Err(error)),
         };
         jetstream.send(&request.account, &request.reply, b"", &json);
     }
@@ -72,7 +72,7 @@ pub(super) async fn answer(jetstream: &Arc<JetStream>, request: &Request, transf
 }
 
 /// The configuration in a restore request, as the body of a request to create the stream.
-pub(super) fn config_of(stream: &str, body: &[u8]) -> Option<String> {
+pub(super) fn restored_config(stream: &str, body: &[u8]) -> Option<String> {
     let request: Value = api_json::read(body, false).ok()?;
     let mut config = request["config"].as_object().cloned().unwrap_or_default();
     config.insert("name".to_owned(), stream.into());
@@ -84,7 +84,7 @@ struct Session {
     streams: Arc<Streams>,
     account: Arc<Account>,
     stream: Option<String>,
-    requester: Requester,
+    requester: TransferRequester,
     start_ns: u64,
     tap: Option<TapId>,
     _slot: OwnedSemaphorePermit,
@@ -92,7 +92,7 @@ struct Session {
 
 impl Session {
     fn open(jetstream: &Arc<JetStream>, request: &Request, transfer: Transfer<'_>) -> Result<Self, ApiError> {
-        if request.too_new {
+        if request.requires_newer_api {
             return Err(ApiError::required_api_level());
         }
         if !request.enabled {
@@ -106,10 +106,10 @@ impl Session {
             streams: jetstream.streams().ok_or(Error::NotAvailable)?,
             account: Arc::clone(&request.account),
             stream: transfer.stream.map(str::to_owned),
-            requester: Requester::of(&jetstream.front, request, transfer)?,
+            requester: TransferRequester::authorize(&jetstream.front, request, transfer)?,
             start_ns: now_ns(),
             tap: None,
-            _slot: jetstream.transfers.take(request.account.id)?,
+            _slot: jetstream.transfers.try_acquire(request.account.id)?,
         })
     }
 

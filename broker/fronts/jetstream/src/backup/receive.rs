@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::{IDLE_TIMEOUT, Listener, Session, api_error};
 use crate::api::Request;
 use crate::error::ApiError;
-use crate::json::info::{Shown, StreamInfo};
+use crate::json::info::{InfoDetail, StreamInfo};
 use crate::json::stream::StreamConfig;
 use crate::ops::stream_create;
 use crate::{json as api_json, now_ns};
@@ -42,7 +42,7 @@ struct Completed {
     warnings: Vec<String>,
 }
 
-fn failed(error: BackupError) -> ApiError {
+fn restore_error(error: BackupError) -> ApiError {
     api_error(error, 10062, "restore")
 }
 
@@ -60,7 +60,7 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
             if stream.contains(['/', '\\']) {
                 return Err(ApiError::stream_name_with_separator());
             }
-            let config = stream_create::checked(config)?.with_owner(session.requester.user());
+            let config = stream_create::validate_config(config)?.with_owner(session.requester.user());
             session
                 .streams
                 .backups()
@@ -69,13 +69,13 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
         }
         None => session.streams.backups().restore_cluster().await,
     };
-    let restore = restore.map_err(failed)?;
+    let restore = restore.map_err(restore_error)?;
     let ((chunk, chunks), deliver_subject) = (mpsc::channel(QUEUED_CHUNKS), session.new_subject("RESTORE"));
     session.listen(&deliver_subject, Listener::Chunks(request.source, chunk));
     session.advise("restore_create", json!({}));
     session.reply(
         &request.reply,
-        &api_json::answer("stream_restore", &Ok(Accepted { deliver_subject })),
+        &api_json::encode_response("stream_restore", &Ok(Accepted { deliver_subject })),
     );
     tokio::spawn(
         Receiver {
@@ -104,16 +104,18 @@ impl Receiver {
             .advise("restore_complete", json!({"bytes": self.bytes}));
         self.session.log("restore", self.bytes, result.as_ref().err());
         self.session
-            .reply(&self.reply, &api_json::answer("stream_create", &result));
+            .reply(&self.reply, &api_json::encode_response("stream_create", &result));
     }
 
     async fn receive_all(&mut self, mut restore: Restore) -> Result<Completed, ApiError> {
         loop {
             let Ok(Some((reply, chunk))) = timeout(IDLE_TIMEOUT, self.chunks.recv()).await else {
-                return Err(failed(BackupError::failed("the client stopped sending")));
+                return Err(restore_error(BackupError::failed("the client stopped sending")));
             };
             if reply.is_empty() {
-                return Err(failed(BackupError::failed("each chunk needs a reply subject")));
+                return Err(restore_error(BackupError::failed(
+                    "each chunk needs a reply subject",
+                )));
             }
             (self.reply, self.bytes) = (reply, self.bytes + chunk.len() as u64);
             self.session.requester.check()?;
@@ -123,10 +125,10 @@ impl Receiver {
             restore
                 .write(&chunk, &self.session.requester)
                 .await
-                .map_err(failed)?;
+                .map_err(restore_error)?;
             self.session.reply(&std::mem::take(&mut self.reply), b"");
         }
-        let restored = restore.finish().await.map_err(failed)?;
+        let restored = restore.finish().await.map_err(restore_error)?;
         let mut warnings = restored.warnings;
         if warnings.len() > MAX_WARNINGS {
             let more = warnings.split_off(MAX_WARNINGS).len();
@@ -135,7 +137,7 @@ impl Receiver {
         Ok(Completed {
             stream: restored
                 .stream
-                .map(|info| StreamInfo::new(info, Shown::Versions, now_ns())),
+                .map(|info| StreamInfo::new(info, InfoDetail::WithVersions, now_ns())),
             warnings,
         })
     }

@@ -39,7 +39,7 @@ struct Options {
     skip_unavailable: bool,
 }
 
-fn failed(error: BackupError) -> ApiError {
+fn snapshot_error(error: BackupError) -> ApiError {
     api_error(error, 10064, "snapshot")
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
     let (streams, account) = (Arc::clone(&session.streams), &session.account.name);
     if let Some(stream) = &session.stream {
         streams.look_up(account, stream).await?;
-        streams.settle(account, stream).await;
+        streams.await_prior_publishes(account, stream).await;
     }
     let options: Options = api_json::read(&request.body, session.jetstream.config.strict)?;
     if !is_valid_literal(options.deliver_subject.as_bytes())
@@ -61,7 +61,7 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
                 .backups()
                 .backup_stream(account, stream, !options.no_consumers)
                 .await
-                .map_err(failed)?;
+                .map_err(snapshot_error)?;
             (
                 backup,
                 json!({"config": StreamConfig::from((*config).clone()), "state": StreamState::from(state)}),
@@ -72,7 +72,7 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
                 .backups()
                 .backup_cluster(options.skip_unavailable)
                 .await
-                .map_err(failed)?;
+                .map_err(snapshot_error)?;
             (backup, json!({"warnings": warnings}))
         }
     };
@@ -90,7 +90,7 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
     let created = json!({"state": response["state"]});
     session.reply(
         &request.reply,
-        &api_json::answer("stream_snapshot", &Ok(response)),
+        &api_json::encode_response("stream_snapshot", &Ok(response)),
     );
     session.advise("snapshot_create", created);
     tokio::spawn(
@@ -145,7 +145,7 @@ impl Sender {
         while let Some(bytes) = backup
             .read(&self.session.requester.reader())
             .await
-            .map_err(failed)?
+            .map_err(snapshot_error)?
         {
             buffer.extend_from_slice(&bytes);
             // The last chunk must not be empty.

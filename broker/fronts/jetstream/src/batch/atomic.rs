@@ -8,10 +8,10 @@ use mainstem_streams::Error;
 use mainstem_streams::command::{Conditions, StreamId};
 use tokio::time::Instant;
 
-use super::open::Open;
-use super::{Batches, MAX_ID_BYTES, limit, number, without_level};
+use super::open::OpenBatches;
+use super::{Batches, MAX_ID_BYTES, limit_or_default, parse_number, strip_api_level_header};
 use crate::error::ApiError;
-use crate::tap::wants_newer;
+use crate::tap::requires_newer_api_level;
 use crate::{advisory, headers, publish};
 
 const DEFAULT_MAX_MESSAGES: u64 = 1000;
@@ -29,7 +29,7 @@ pub(super) struct Headers<'a> {
     id: &'a [u8],
     seq: Option<&'a [u8]>,
     commit: Option<&'a [u8]>,
-    has_level: bool,
+    has_api_level: bool,
     /// Whether the message has other `Nats-*` headers.
     has_conditions: bool,
 }
@@ -43,7 +43,7 @@ impl<'a> Headers<'a> {
                 Some(b"Batch-Id") => id = id.or(Some(value)),
                 Some(b"Batch-Sequence") => found.seq = found.seq.or(Some(value)),
                 Some(b"Batch-Commit") => found.commit = found.commit.or(Some(value)),
-                Some(b"Required-Api-Level") => found.has_level = true,
+                Some(b"Required-Api-Level") => found.has_api_level = true,
                 Some(_) => found.has_conditions = true,
                 None => {}
             }
@@ -54,7 +54,7 @@ impl<'a> Headers<'a> {
 
 #[derive(Default)]
 pub(super) struct Staging {
-    open: Open<Batch>,
+    open: OpenBatches<Batch>,
     bytes: usize,
     has_timer: bool,
 }
@@ -68,7 +68,7 @@ impl Staging {
 }
 
 struct Batch {
-    to: Ingest,
+    ingest: Ingest,
     data: Vec<u8>,
     /// The lengths of each message's subject, headers and payload in `data`.
     lengths: Vec<[usize; 3]>,
@@ -107,9 +107,9 @@ fn too_many() -> ApiError {
 }
 
 impl Batches {
-    pub(super) fn take_atomic(
+    pub(super) fn accept_atomic(
         self: &Arc<Self>,
-        to: &Ingest,
+        ingest: &Ingest,
         message: &Message<'_>,
         headers: &Headers<'_>,
         reply: &[u8],
@@ -119,33 +119,33 @@ impl Batches {
         }
         let seq = headers
             .seq
-            .and_then(number)
+            .and_then(parse_number)
             .ok_or_else(|| ApiError::new(400, 10175, "atomic publish sequence is missing"))?;
         let mut staging = self.atomic.lock();
         if seq == 1 {
-            self.begin(&mut staging, to, headers.id)?;
+            self.begin(&mut staging, ingest, headers.id)?;
         }
-        let staged = self.stage(&mut staging, to.stream().id(), message, headers, seq);
+        let staged = self.stage(&mut staging, ingest.stream().id(), message, headers, seq);
         let ended = (staged.is_err() || headers.commit.is_some())
-            .then(|| staging.remove(to.stream().id(), headers.id));
+            .then(|| staging.remove(ingest.stream().id(), headers.id));
         drop(staging);
         match (staged, ended.flatten()) {
             (Ok(()), Some(batch)) => self.commit(&batch, headers, reply),
             (Ok(()), None) => {
-                self.send(to, reply, b"");
+                self.send(ingest, reply, b"");
                 Ok(())
             }
             (Err((error, reason)), _) => {
                 if let Some(reason) = reason {
-                    self.advise(to, headers.id, reason);
+                    self.advise(ingest, headers.id, reason);
                 }
                 Err(error)
             }
         }
     }
 
-    fn begin(self: &Arc<Self>, staging: &mut Staging, to: &Ingest, id: &[u8]) -> Result<(), ApiError> {
-        let stream = to.stream().id();
+    fn begin(self: &Arc<Self>, staging: &mut Staging, ingest: &Ingest, id: &[u8]) -> Result<(), ApiError> {
+        let stream = ingest.stream().id();
         if staging.open.get(stream, id).is_some() {
             return Ok(());
         }
@@ -153,7 +153,7 @@ impl Batches {
             return Err(too_many());
         }
         let batch = Batch {
-            to: to.clone(),
+            ingest: ingest.clone(),
             data: Vec::with_capacity(4096),
             lengths: Vec::new(),
             has_conditions: false,
@@ -161,7 +161,7 @@ impl Batches {
         };
         staging.open.insert(stream, id, batch);
         if !std::mem::replace(&mut staging.has_timer, true) {
-            to.runtime().spawn(Arc::clone(self).expire());
+            ingest.runtime().spawn(Arc::clone(self).expire());
         }
         Ok(())
     }
@@ -177,7 +177,7 @@ impl Batches {
         let is_end = headers.commit == Some(END_OF_BATCH);
         let (count, max) = (
             seq.saturating_sub(is_end.into()),
-            limit(self.limits.max_batch_size, DEFAULT_MAX_MESSAGES),
+            limit_or_default(self.limits.max_batch_size, DEFAULT_MAX_MESSAGES),
         );
         let Some(batch) = staging.open.get(stream, headers.id) else {
             return Err((if count > max { too_large(max) } else { incomplete() }, None));
@@ -188,7 +188,7 @@ impl Batches {
                 None,
             ));
         }
-        if headers.has_level && wants_newer(message.headers) {
+        if headers.has_api_level && requires_newer_api_level(message.headers) {
             return Err((ApiError::required_api_level(), Some("unsupported")));
         }
         if seq != batch.lengths.len() as u64 + 1 || count == 0 {
@@ -200,7 +200,9 @@ impl Batches {
         if is_end {
             return Ok(());
         }
-        let block = headers.has_level.then(|| without_level(message.headers));
+        let block = headers
+            .has_api_level
+            .then(|| strip_api_level_header(message.headers));
         let parts = [
             message.subject,
             block.as_deref().unwrap_or(message.headers),
@@ -237,8 +239,10 @@ impl Batches {
             last.headers = &committing;
         }
         for (message, conditions) in messages.iter_mut().filter(|_| batch.has_conditions) {
-            *conditions =
-                publish::conditions(message.headers, publish::Allowed::in_batch(batch.to.stream()))?;
+            *conditions = publish::conditions(
+                message.headers,
+                publish::AllowedHeaders::in_batch(batch.ingest.stream()),
+            )?;
             if conditions.expected_last_msg_id.is_some() {
                 return Err(ApiError::new(
                     400,
@@ -247,17 +251,17 @@ impl Batches {
                 ));
             }
         }
-        let (batches, to, count) = (Arc::clone(self), batch.to.clone(), messages.len() as u64);
+        let (batches, ingest, count) = (Arc::clone(self), batch.ingest.clone(), messages.len() as u64);
         let (id, reply) = (headers.id.to_vec(), reply.to_vec());
         let done = move |receipts: Vec<Receipt>| match receipts
             .into_iter()
             .reduce(Result::and)
             .unwrap_or(Err(Error::OutcomeUnknown))
         {
-            Ok(stored) => batches.acknowledge(&to, &reply, (&id, count), stored),
-            Err(error) => batches.refuse(&to, &reply, &error.into()),
+            Ok(stored) => batches.acknowledge(&ingest, &reply, (&id, count), stored),
+            Err(error) => batches.refuse(&ingest, &reply, &error.into()),
         };
-        Ok(batch.to.store(&messages, OnRefusal::Abort, done)?)
+        Ok(batch.ingest.store(&messages, OnRefusal::Abort, done)?)
     }
 
     /// Abandons idle batches. Ends when none is open.
@@ -272,19 +276,19 @@ impl Batches {
             };
             wait = self.timeout().saturating_sub(oldest.active_at.elapsed());
             if wait.is_zero() {
-                let (to, id) = (oldest.to.clone(), id.to_vec());
-                staging.remove(to.stream().id(), &id);
+                let (ingest, id) = (oldest.ingest.clone(), id.to_vec());
+                staging.remove(ingest.stream().id(), &id);
                 drop(staging);
-                self.advise(&to, &id, "timeout");
+                self.advise(&ingest, &id, "timeout");
             }
         }
     }
 
-    fn advise(&self, to: &Ingest, id: &[u8], reason: &str) {
+    fn advise(&self, ingest: &Ingest, id: &[u8], reason: &str) {
         let id = String::from_utf8_lossy(id);
         let (subject, body) =
-            advisory::batch_abandoned(to.stream().name(), &id, reason, self.domain.as_deref());
-        let mut injection = Injection::new(to.account()).captured();
+            advisory::batch_abandoned(ingest.stream().name(), &id, reason, self.domain.as_deref());
+        let mut injection = Injection::new(ingest.account()).captured();
         injection.push(subject.as_bytes(), subject.as_bytes(), b"", b"", &body);
         self.node.inject(injection);
     }

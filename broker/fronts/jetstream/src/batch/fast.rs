@@ -5,15 +5,15 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 
-use mainstem_routing::{Held, Ingest, Message, OnRefusal};
+use mainstem_routing::{HeldMessage, Ingest, Message, OnRefusal};
 use mainstem_streams::{Error, Stored};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use super::fast_reply::{Operation, Reply};
-use super::{Batches, MAX_ID_BYTES, without_level};
+use super::{Batches, MAX_ID_BYTES, strip_api_level_header};
 use crate::error::ApiError;
-use crate::tap::{REQUIRED_API_LEVEL, wants_newer};
+use crate::tap::{REQUIRED_API_LEVEL, requires_newer_api_level};
 use crate::{headers, publish};
 
 /// Default limits on open batches: per stream and per node.
@@ -29,11 +29,11 @@ const STEP_BYTES: usize = 1 << 20;
 pub(super) type Inbox = mpsc::Sender<Box<Item>>;
 
 pub(super) struct Item {
-    held: Held,
+    held: HeldMessage,
     reply: Box<[u8]>,
     seq: u64,
     operation: Operation,
-    is_too_new: bool,
+    requires_newer_api: bool,
 }
 
 #[derive(Serialize)]
@@ -56,14 +56,14 @@ enum Flow<'a> {
 
 type Outcome = Result<Stored, ApiError>;
 
-fn unknown() -> ApiError {
+fn unknown_batch() -> ApiError {
     ApiError::new(400, 10208, "batch publish ID unknown")
 }
 
 impl Batches {
-    pub(super) fn take_fast(
+    pub(super) fn accept_fast(
         self: &Arc<Self>,
-        to: &Ingest,
+        ingest: &Ingest,
         message: &Message<'_>,
         reply: &[u8],
     ) -> Result<(), ApiError> {
@@ -72,26 +72,26 @@ impl Batches {
         if parsed.id.len() > MAX_ID_BYTES {
             return Err(ApiError::new(400, 10207, "batch publish ID is invalid"));
         }
-        let block =
-            headers::value(message.headers, REQUIRED_API_LEVEL).map(|_| without_level(message.headers));
+        let block = headers::value(message.headers, REQUIRED_API_LEVEL)
+            .map(|_| strip_api_level_header(message.headers));
         let item = Box::new(Item {
-            held: to.hold(&Message {
+            held: ingest.hold(&Message {
                 headers: block.as_deref().unwrap_or(message.headers),
                 ..*message
             })?,
             reply: reply.into(),
             seq: parsed.seq,
             operation: parsed.operation,
-            is_too_new: block.is_some() && wants_newer(message.headers),
+            requires_newer_api: block.is_some() && requires_newer_api_level(message.headers),
         });
-        let (stream, mut open) = (to.stream().id(), self.fast.lock());
+        let (stream, mut open) = (ingest.stream().id(), self.fast.lock());
         if parsed.seq == 1 && open.get(stream, parsed.id).is_none() {
             if open.is_full(stream, &self.limits, DEFAULT_MAX_OPEN) {
                 return Err(ApiError::new(429, 10211, "batch publish too many inflight"));
             }
             let batch = Batch {
                 batches: Arc::clone(self),
-                to: to.clone(),
+                ingest: ingest.clone(),
                 id: parsed.id.into(),
                 allows_gaps: parsed.allows_gaps,
                 max_interval: parsed.flow,
@@ -106,16 +106,16 @@ impl Batches {
             };
             let (inbox, items) = mpsc::channel(MAX_WAITING);
             open.insert(stream, parsed.id, inbox);
-            to.runtime().spawn(batch.run(items));
+            ingest.runtime().spawn(batch.run(items));
         }
-        let inbox = open.get(stream, parsed.id).ok_or_else(unknown)?;
+        let inbox = open.get(stream, parsed.id).ok_or_else(unknown_batch)?;
         inbox.try_send(item).map_err(|_| Error::TooManyRequests.into())
     }
 }
 
 struct Batch {
     batches: Arc<Batches>,
-    to: Ingest,
+    ingest: Ingest,
     id: Box<[u8]>,
     allows_gaps: bool,
     max_interval: u64,
@@ -150,28 +150,28 @@ impl Batch {
             .into_iter()
             .chain(std::iter::from_fn(|| inbox.try_recv().ok()))
         {
-            self.batches.refuse(&self.to, &item.reply, &unknown());
+            self.batches.refuse(&self.ingest, &item.reply, &unknown_batch());
         }
     }
 
     /// Handles at least one item. Returns how many, and whether the batch has ended.
     async fn step(&mut self, items: &[Box<Item>]) -> (usize, ControlFlow<()>) {
-        if let Some(next) = self.control(&items[0]) {
+        if let Some(next) = self.handle_control(&items[0]) {
             return (1, next);
         }
         let outcomes = self.store(items).await;
         let count = outcomes.len();
-        for (at, outcome) in outcomes.into_iter().enumerate() {
-            if self.settle(&items[at], outcome).is_break() {
-                return (at + 1, Break(()));
+        for (index, outcome) in outcomes.into_iter().enumerate() {
+            if self.on_stored(&items[index], outcome).is_break() {
+                return (index + 1, Break(()));
             }
         }
         (count, Continue(()))
     }
 
     /// Detects gaps and answers pings. `None` if the item is to be stored.
-    fn control(&mut self, item: &Item) -> Option<ControlFlow<()>> {
-        if item.is_too_new {
+    fn handle_control(&mut self, item: &Item) -> Option<ControlFlow<()>> {
+        if item.requires_newer_api {
             return Some(self.end(item, Err(ApiError::required_api_level())));
         }
         let is_ping = item.operation == Operation::Ping;
@@ -208,12 +208,18 @@ impl Batch {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         for item in items {
             let is_next = item.seq - 1 == self.seq + messages.len() as u64;
-            if !is_next || item.is_too_new || matches!(item.operation, Operation::End | Operation::Ping) {
+            if !is_next
+                || item.requires_newer_api
+                || matches!(item.operation, Operation::End | Operation::Ping)
+            {
                 break;
             }
             let message = item.held.message();
-            match publish::conditions(message.headers, publish::Allowed::in_batch(self.to.stream()))
-                .and_then(|conditions| Ok(self.to.prepare(&message).map(|_| conditions)?))
+            match publish::conditions(
+                message.headers,
+                publish::AllowedHeaders::in_batch(self.ingest.stream()),
+            )
+            .and_then(|conditions| Ok(self.ingest.prepare(&message).map(|_| conditions)?))
             {
                 Ok(conditions) => messages.push((message, conditions)),
                 Err(error) if messages.is_empty() => return vec![Err(error)],
@@ -231,7 +237,7 @@ impl Batch {
         };
         let (done, receipts) = oneshot::channel();
         let receipts = match self
-            .to
+            .ingest
             .store(&messages, on_refusal, |receipts| drop(done.send(receipts)))
         {
             Ok(()) => receipts.await.map_err(|_| Error::OutcomeUnknown),
@@ -244,7 +250,7 @@ impl Batch {
             .collect()
     }
 
-    fn settle(&mut self, item: &Item, outcome: Outcome) -> ControlFlow<()> {
+    fn on_stored(&mut self, item: &Item, outcome: Outcome) -> ControlFlow<()> {
         let is_commit = item.operation == Operation::Commit;
         let is_strict_start = item.seq == 1 && !self.allows_gaps;
         match &outcome {
@@ -255,8 +261,10 @@ impl Batch {
             Ok(stored) if stored.duplicate => {}
             Ok(stored) => self.stream_seq = stored.seq,
             // The message may or may not be stored, so no count would be reliable.
-            Err(error) if !error.is_answered() && !self.allows_gaps => return self.end(item, Err(unknown())),
-            Err(error) if !error.is_answered() => self.send(
+            Err(error) if !error.should_respond() && !self.allows_gaps => {
+                return self.end(item, Err(unknown_batch()));
+            }
+            Err(error) if !error.should_respond() => self.send(
                 item,
                 &Flow::Gap {
                     last_seq: item.seq,
@@ -287,7 +295,7 @@ impl Batch {
         let intervals = (self.seq - self.acknowledged) / self.interval;
         if intervals > 0 {
             self.acknowledged += intervals * self.interval;
-            let batches = self.batches.fast.lock().count_of(self.to.stream().id());
+            let batches = self.batches.fast.lock().count_of(self.ingest.stream().id());
             let share = (WINDOW / batches.max(1)).clamp(1, self.max_interval);
             self.interval = share.clamp(self.interval / 2, self.interval * 2);
         }
@@ -306,7 +314,7 @@ impl Batch {
 
     fn send(&self, item: &Item, flow: &Flow<'_>) {
         self.batches.send(
-            &self.to,
+            &self.ingest,
             &item.reply,
             &serde_json::to_vec(flow).unwrap_or_default(),
         );
@@ -327,13 +335,16 @@ impl Batch {
         match outcome {
             Ok(stored) => self
                 .batches
-                .acknowledge(&self.to, &item.reply, (&self.id, self.seq), stored),
-            Err(error) => self.batches.refuse(&self.to, &item.reply, &error),
+                .acknowledge(&self.ingest, &item.reply, (&self.id, self.seq), stored),
+            Err(error) => self.batches.refuse(&self.ingest, &item.reply, &error),
         }
         Break(())
     }
 
     fn close(&self) {
-        self.batches.fast.lock().remove(self.to.stream().id(), &self.id);
+        self.batches
+            .fast
+            .lock()
+            .remove(self.ingest.stream().id(), &self.id);
     }
 }

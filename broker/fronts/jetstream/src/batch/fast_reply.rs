@@ -1,6 +1,6 @@
 //! The reply subject of a fast batch: `PREFIX.ID.FLOW.GAP.SEQUENCE.OPERATION.$FI`.
 
-use super::number;
+use super::parse_number;
 
 const DEFAULT_FLOW: u64 = 10;
 
@@ -27,7 +27,7 @@ pub(super) struct Reply<'a> {
 impl<'a> Reply<'a> {
     pub(super) fn parse(reply: &'a [u8]) -> Option<Self> {
         let mut tokens = reply.rsplit(|byte| *byte == b'.').skip(1);
-        let (operation, seq) = (number(tokens.next()?)?, number(tokens.next()?)?);
+        let (operation, seq) = (parse_number(tokens.next()?)?, parse_number(tokens.next()?)?);
         let operation = match (operation, seq) {
             (_, 0 | u64::MAX) => return None,
             (0, 1) | (1, 2..) => Operation::Append,
@@ -41,7 +41,7 @@ impl<'a> Reply<'a> {
             b"fail" => false,
             _ => return None,
         };
-        let flow = number(tokens.next()?)
+        let flow = parse_number(tokens.next()?)
             .filter(|flow| *flow > 0)
             .unwrap_or(DEFAULT_FLOW);
         let (id, _prefix) = (tokens.next()?, tokens.next()?);

@@ -15,10 +15,10 @@ use mainstem_streams::Stored;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use self::open::Open;
+use self::open::OpenBatches;
 use super::error::ApiError;
+use super::events::PubAckWriter;
 use super::json::is_default;
-use super::outlet::Answers;
 use super::tap::REQUIRED_API_LEVEL;
 use super::{JetStreamConfig, RequestLimits, headers};
 
@@ -33,7 +33,7 @@ pub(super) struct Batches {
     domain: Option<Box<str>>,
     limits: RequestLimits,
     atomic: Mutex<atomic::Staging>,
-    fast: Mutex<Open<fast::Inbox>>,
+    fast: Mutex<OpenBatches<fast::Inbox>>,
 }
 
 #[derive(Serialize)]
@@ -60,56 +60,59 @@ impl Batches {
     }
 
     /// Returns false unless the message belongs to a kind of batch that the stream allows.
-    pub(super) fn take(self: &Arc<Self>, to: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool {
-        let taken = match reply.ends_with(FAST_SUFFIX) {
-            true => to
+    pub(super) fn try_accept(self: &Arc<Self>, ingest: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool {
+        let accepted = match reply.ends_with(FAST_SUFFIX) {
+            true => ingest
                 .stream()
                 .allows_batched()
-                .then(|| self.take_fast(to, message, reply)),
-            false if to.stream().allows_atomic() => atomic::Headers::parse(message.headers)
-                .map(|headers| self.take_atomic(to, message, &headers, reply)),
+                .then(|| self.accept_fast(ingest, message, reply)),
+            false if ingest.stream().allows_atomic() => atomic::Headers::parse(message.headers)
+                .map(|headers| self.accept_atomic(ingest, message, &headers, reply)),
             false => None,
         };
-        if let Some(Err(error)) = &taken {
-            self.refuse(to, reply, error);
+        if let Some(Err(error)) = &accepted {
+            self.refuse(ingest, reply, error);
         }
-        taken.is_some()
+        accepted.is_some()
     }
 
     fn timeout(&self) -> Duration {
-        Duration::from_nanos(limit(self.limits.max_batch_timeout_ns, DEFAULT_TIMEOUT_NS))
+        Duration::from_nanos(limit_or_default(
+            self.limits.max_batch_timeout_ns,
+            DEFAULT_TIMEOUT_NS,
+        ))
     }
 
-    fn refuse(&self, to: &Ingest, reply: &[u8], error: &ApiError) {
-        if !reply.is_empty() && !to.stream().is_silent() && error.is_answered() {
-            let mut answers = Answers::new(to.account());
-            answers.refused(reply, to.stream().name(), error);
-            answers.send(&self.node);
+    fn refuse(&self, ingest: &Ingest, reply: &[u8], error: &ApiError) {
+        if !reply.is_empty() && !ingest.stream().is_no_ack() && error.should_respond() {
+            let mut pub_acks = PubAckWriter::new(ingest.account());
+            pub_acks.push_refused(reply, ingest.stream().name(), error);
+            pub_acks.send(&self.node);
         }
     }
 
-    fn acknowledge(&self, to: &Ingest, reply: &[u8], (id, count): (&[u8], u64), stored: Stored) {
+    fn acknowledge(&self, ingest: &Ingest, reply: &[u8], (id, count): (&[u8], u64), stored: Stored) {
         let ack = PubAck {
-            stream: to.stream().name(),
+            stream: ingest.stream().name(),
             domain: self.domain.as_deref(),
             seq: stored.seq,
             duplicate: stored.duplicate,
             batch: &String::from_utf8_lossy(id),
             count,
         };
-        self.send(to, reply, &serde_json::to_vec(&ack).unwrap_or_default());
+        self.send(ingest, reply, &serde_json::to_vec(&ack).unwrap_or_default());
     }
 
-    fn send(&self, to: &Ingest, reply: &[u8], payload: &[u8]) {
-        if !reply.is_empty() && !to.stream().is_silent() {
-            let mut injection = Injection::new(to.account());
+    fn send(&self, ingest: &Ingest, reply: &[u8], payload: &[u8]) {
+        if !reply.is_empty() && !ingest.stream().is_no_ack() {
+            let mut injection = Injection::new(ingest.account());
             injection.push(reply, reply, b"", b"", payload);
             self.node.inject(injection);
         }
     }
 }
 
-fn limit(configured: i64, default: u64) -> u64 {
+fn limit_or_default(configured: i64, default: u64) -> u64 {
     if configured > 0 {
         configured.unsigned_abs()
     } else {
@@ -117,7 +120,7 @@ fn limit(configured: i64, default: u64) -> u64 {
     }
 }
 
-fn number(text: &[u8]) -> Option<u64> {
+fn parse_number(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text)
         .ok()
         .filter(|text| !text.starts_with('+'))?
@@ -126,7 +129,7 @@ fn number(text: &[u8]) -> Option<u64> {
 }
 
 /// Removes the `Nats-Required-Api-Level` header, which is not stored.
-fn without_level(block: &[u8]) -> Vec<u8> {
+fn strip_api_level_header(block: &[u8]) -> Vec<u8> {
     let mut kept = headers::lines(block)
         .filter(|(name, _)| *name != REQUIRED_API_LEVEL.as_bytes())
         .peekable();

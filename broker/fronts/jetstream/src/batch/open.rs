@@ -3,14 +3,14 @@
 use foldhash::HashMap;
 use mainstem_streams::command::StreamId;
 
-use super::{RequestLimits, limit};
+use super::{RequestLimits, limit_or_default};
 
-pub(super) struct Open<T> {
+pub(super) struct OpenBatches<T> {
     streams: HashMap<StreamId, HashMap<Box<[u8]>, T>>,
     count: u64,
 }
 
-impl<T> Default for Open<T> {
+impl<T> Default for OpenBatches<T> {
     fn default() -> Self {
         Self {
             streams: HashMap::default(),
@@ -19,7 +19,7 @@ impl<T> Default for Open<T> {
     }
 }
 
-impl<T> Open<T> {
+impl<T> OpenBatches<T> {
     pub(super) fn get(&mut self, stream: StreamId, id: &[u8]) -> Option<&mut T> {
         self.streams.get_mut(&stream)?.get_mut(id)
     }
@@ -37,8 +37,8 @@ impl<T> Open<T> {
         limits: &RequestLimits,
         (per_stream, total): (u64, u64),
     ) -> bool {
-        self.count_of(stream) >= limit(limits.max_batch_inflight_per_stream, per_stream)
-            || self.count >= limit(limits.max_batch_inflight_total, total)
+        self.count_of(stream) >= limit_or_default(limits.max_batch_inflight_per_stream, per_stream)
+            || self.count >= limit_or_default(limits.max_batch_inflight_total, total)
     }
 
     pub(super) fn insert(&mut self, stream: StreamId, id: &[u8], batch: T) {

@@ -17,11 +17,11 @@ use crate::sources::Origins;
 
 /// Whether a response adds the server's version to the configuration's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shown {
+pub(crate) enum InfoDetail {
     /// Adds the server's version and API level.
-    Versions,
+    WithVersions,
     /// Omits them, as list entries do.
-    Listed,
+    ListEntry,
 }
 
 #[derive(Debug, Serialize)]
@@ -63,7 +63,7 @@ pub(crate) struct ClusterInfo {
 }
 
 /// Nanoseconds since the last activity of each peer, by node ID.
-pub(crate) type Silences = BTreeMap<String, u64>;
+pub(crate) type PeerIdleTimes = BTreeMap<String, u64>;
 
 /// A follower.
 #[derive(Clone, Debug, Serialize)]
@@ -81,7 +81,7 @@ pub(crate) struct Replica {
 
 impl ClusterInfo {
     /// Cluster info for a standalone node, which is its own leader.
-    pub(crate) fn alone(leader: &str) -> Self {
+    pub(crate) fn standalone(leader: &str) -> Self {
         Self {
             leader: leader.into(),
             ..Self::default()
@@ -89,9 +89,9 @@ impl ClusterInfo {
     }
 
     /// Fills in each replica's time since its last activity.
-    pub(crate) fn with_silences(mut self, silences: &Silences) -> Self {
+    pub(crate) fn with_idle_times(mut self, idle_times: &PeerIdleTimes) -> Self {
         for replica in &mut self.replicas {
-            replica.active = silences.get(&replica.peer).copied().unwrap_or(0);
+            replica.active = idle_times.get(&replica.peer).copied().unwrap_or(0);
         }
         self
     }
@@ -99,7 +99,7 @@ impl ClusterInfo {
 
 impl From<streams::ClusterInfo> for ClusterInfo {
     fn from(info: streams::ClusterInfo) -> Self {
-        let replica = |replica: streams::Replica| Replica {
+        let replica = |replica: streams::ReplicaInfo| Replica {
             name: replica.name,
             current: replica.current,
             offline: replica.offline,
@@ -166,10 +166,10 @@ impl From<streams::StreamSummary> for StreamState {
 
 impl StreamInfo {
     /// `now_ns` is the time of the request.
-    pub(crate) fn new(info: streams::StreamInfo, shown: Shown, now_ns: u64) -> Self {
+    pub(crate) fn new(info: streams::StreamInfo, detail: InfoDetail, now_ns: u64) -> Self {
         let mut config = StreamConfig::from(info.config);
-        if shown == Shown::Versions {
-            version::show(&mut config.metadata);
+        if detail == InfoDetail::WithVersions {
+            version::add_server_version(&mut config.metadata);
         }
         let subjects = info.subjects.filter(|page| page.total > 0);
         Self {
@@ -251,7 +251,7 @@ impl From<streams::SeqInfo> for Sequences {
 
 impl ConsumerInfo {
     /// `now_ns` is the time of the request.
-    pub(crate) fn new(info: streams::ConsumerInfo, shown: Shown, now_ns: u64) -> Self {
+    pub(crate) fn new(info: streams::ConsumerInfo, detail: InfoDetail, now_ns: u64) -> Self {
         let pause_remaining = info.config.pause_until_ns.saturating_sub(now_ns);
         let pinned = info.pinned.as_ref();
         let priority_groups = info.config.priority_groups.first().map(|group| {
@@ -262,8 +262,8 @@ impl ConsumerInfo {
             }]
         });
         let mut config = ConsumerConfig::from(info.config);
-        if shown == Shown::Versions {
-            version::show(&mut config.metadata);
+        if detail == InfoDetail::WithVersions {
+            version::add_server_version(&mut config.metadata);
         }
         Self {
             stream_name: info.stream.to_string(),

@@ -20,7 +20,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// The envelope of an API response: its type, an optional error, and the body.
 #[derive(Debug, Serialize)]
-struct Answer<'a, Body> {
+struct ResponseEnvelope<'a, Body> {
     #[serde(rename = "type")]
     kind: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -31,15 +31,18 @@ struct Answer<'a, Body> {
 
 /// Encodes a response. `kind` is the variable part of its type: `stream_info` for
 /// `io.nats.jetstream.api.v1.stream_info_response`. An error response has the default body.
-pub(crate) fn answer<Body: Serialize + Default>(kind: &str, result: &Result<Body, ApiError>) -> Vec<u8> {
+pub(crate) fn encode_response<Body: Serialize + Default>(
+    kind: &str,
+    result: &Result<Body, ApiError>,
+) -> Vec<u8> {
     let kind = format!("io.nats.jetstream.api.v1.{kind}_response");
     let json = match result {
-        Ok(body) => serde_json::to_vec(&Answer {
+        Ok(body) => serde_json::to_vec(&ResponseEnvelope {
             kind,
             error: None,
             body,
         }),
-        Err(error) => serde_json::to_vec(&Answer {
+        Err(error) => serde_json::to_vec(&ResponseEnvelope {
             kind,
             error: Some(error),
             body: Body::default(),

@@ -37,7 +37,7 @@ impl From<StreamInfo> for streams::InfoOptions {
     fn from(json: StreamInfo) -> Self {
         Self {
             deleted_details: json.deleted_details,
-            subjects_filter: named(json.subjects_filter),
+            subjects_filter: non_empty(json.subjects_filter),
             offset: usize::try_from(json.offset).unwrap_or(0),
             ..Self::default()
         }
@@ -55,7 +55,7 @@ pub(crate) struct Purge {
 impl From<Purge> for streams::PurgeOptions {
     fn from(json: Purge) -> Self {
         Self {
-            filter: named(json.filter),
+            filter: non_empty(json.filter),
             below_seq: json.seq,
             keep: json.keep,
         }
@@ -87,7 +87,7 @@ pub(crate) struct MessageGet {
 
 impl MessageGet {
     /// Whether the request has any selector.
-    pub(crate) fn is_set(&self) -> bool {
+    pub(crate) fn has_selector(&self) -> bool {
         self.seq > 0
             || !self.last_by_subj.is_empty()
             || !self.next_by_subj.is_empty()
@@ -103,8 +103,8 @@ impl MessageGet {
     }
 
     /// Converts to a query for a single message.
-    pub(crate) fn one(&self) -> streams::GetMessage {
-        let subject = || named(self.next_by_subj.clone());
+    pub(crate) fn to_single_query(&self) -> streams::GetMessage {
+        let subject = || non_empty(self.next_by_subj.clone());
         match (self.start_time, subject()) {
             (Some(start), subject) => streams::GetMessage::Since {
                 subject,
@@ -162,7 +162,7 @@ pub(crate) struct RemovePeer {
 /// The body of a node administration request.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct NodeOrder {
+pub(crate) struct NodeRequest {
     /// Node name or ID.
     pub(crate) node: Box<str>,
     /// Proceeds although the node is unreachable.
@@ -187,7 +187,7 @@ pub(crate) struct Placement {
     preferred: Box<str>,
 }
 
-impl From<Placement> for streams::Placement {
+impl From<Placement> for streams::LeaderPlacement {
     fn from(json: Placement) -> Self {
         Self {
             preferred: json.preferred,
@@ -222,6 +222,6 @@ pub(crate) struct Nak {
     pub(crate) delay: i64,
 }
 
-fn named(text: String) -> Option<Box<str>> {
+fn non_empty(text: String) -> Option<Box<str>> {
     (!text.is_empty()).then(|| text.into())
 }

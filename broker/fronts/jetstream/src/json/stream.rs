@@ -193,13 +193,13 @@ impl StreamConfig {
         self.mirror.is_some()
     }
 
-    pub(crate) fn prefers_a_leader(&self) -> bool {
+    pub(crate) fn has_preferred_leader(&self) -> bool {
         self.placement
             .as_ref()
             .is_some_and(|placement| !placement.preferred.is_empty())
     }
 
-    fn is_placed(&self) -> bool {
+    fn has_placement(&self) -> bool {
         self.placement
             .as_ref()
             .is_some_and(|placement| *placement != Placement::default())
@@ -208,11 +208,11 @@ impl StreamConfig {
 
 impl From<StreamConfig> for config::StreamConfig {
     fn from(json: StreamConfig) -> Self {
-        let is_placed = json.is_placed();
+        let has_placement = json.has_placement();
         Self {
             placement: json
                 .placement
-                .filter(|_| is_placed)
+                .filter(|_| has_placement)
                 .map(|placement| config::StreamPlacement {
                     cluster: placement.cluster,
                     tags: placement.tags,

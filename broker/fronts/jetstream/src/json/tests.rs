@@ -4,7 +4,7 @@ use super::stream::StreamConfig;
 use super::*;
 
 #[test]
-fn nothing_is_an_empty_request() {
+fn empty_body_is_an_empty_request() {
     let config: StreamConfig = read(b"", true).unwrap();
     assert_eq!(&*config.name, "");
     let list: List = read_optional(b"hello", true).unwrap();
@@ -14,7 +14,7 @@ fn nothing_is_an_empty_request() {
 }
 
 #[test]
-fn null_is_a_field_that_is_not_there() {
+fn null_counts_as_an_absent_field() {
     let get: MessageGet = read(br#"{"seq":7,"last_by_subj":null,"start_time":null}"#, true).unwrap();
     assert!(get.seq == 7 && get.last_by_subj.is_empty());
 }
@@ -29,7 +29,7 @@ fn unknown_fields_are_refused_if_strict() {
 }
 
 #[test]
-fn bad_json() {
+fn invalid_json_is_refused_with_10025() {
     for body in [
         &b"{"[..],
         b"[1]",
@@ -41,8 +41,8 @@ fn bad_json() {
 }
 
 #[test]
-fn answers_say_what_they_are() {
-    let text = |result| String::from_utf8(answer::<Success>("stream_delete", &result)).unwrap();
+fn responses_carry_their_type() {
+    let text = |result| String::from_utf8(encode_response::<Success>("stream_delete", &result)).unwrap();
     assert_eq!(
         text(Ok(Success::DONE)),
         r#"{"type":"io.nats.jetstream.api.v1.stream_delete_response","success":true}"#
@@ -55,7 +55,7 @@ fn answers_say_what_they_are() {
 
 /// The expected JSON is nats-server 2.14.5's response for a stream and a consumer with defaults, without the version metadata.
 #[test]
-fn configurations_look_as_nats_servers() {
+fn configurations_serialize_like_nats_server() {
     let stream = r#"{"name":"S","subjects":["s.>"],"retention":"limits","max_consumers":-1,"max_msgs":-1,"max_bytes":-1,"max_age":0,"max_msgs_per_subject":-1,"max_msg_size":-1,"discard":"old","storage":"file","num_replicas":1,"duplicate_window":120000000000,"compression":"none","allow_direct":false,"mirror_direct":false,"sealed":false,"deny_delete":false,"deny_purge":false,"allow_rollup_hdrs":false,"consumer_limits":{},"allow_msg_ttl":false,"metadata":{"_nats.req.level":"0"}}"#;
     let read: StreamConfig = super::read(stream.as_bytes(), true).unwrap();
     let config = mainstem_streams::config::StreamConfig::from(read);

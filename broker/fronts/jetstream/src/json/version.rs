@@ -9,9 +9,9 @@ use wire_nats::NATS_VERSION;
 /// The JetStream API level that this server supports.
 pub const API_LEVEL: u32 = 4;
 
-const REQUIRED: &str = "_nats.req.level";
-const VERSION: &str = "_nats.ver";
-const LEVEL: &str = "_nats.level";
+const REQUIRED_LEVEL_KEY: &str = "_nats.req.level";
+const VERSION_KEY: &str = "_nats.ver";
+const LEVEL_KEY: &str = "_nats.level";
 
 /// Records the API level that a stream requires, and removes the response-only keys.
 pub(crate) fn mark_stream(config: &mut StreamConfig) {
@@ -41,13 +41,13 @@ pub(crate) fn mark_consumer(config: &mut ConsumerConfig) {
 }
 
 fn mark(metadata: &mut Metadata, required: &str) {
-    metadata.remove(VERSION);
-    metadata.remove(LEVEL);
-    metadata.insert(REQUIRED.into(), required.into());
+    metadata.remove(VERSION_KEY);
+    metadata.remove(LEVEL_KEY);
+    metadata.insert(REQUIRED_LEVEL_KEY.into(), required.into());
 }
 
 /// Adds the response-only keys.
-pub(crate) fn show(metadata: &mut Metadata) {
-    metadata.insert(VERSION.into(), NATS_VERSION.into());
-    metadata.insert(LEVEL.into(), API_LEVEL.to_string().into());
+pub(crate) fn add_server_version(metadata: &mut Metadata) {
+    metadata.insert(VERSION_KEY.into(), NATS_VERSION.into());
+    metadata.insert(LEVEL_KEY.into(), API_LEVEL.to_string().into());
 }

@@ -8,11 +8,11 @@ use mainstem_streams::{GroupInfo, Streams};
 use serde::Serialize;
 
 use crate::JetStream;
-use crate::json::info::{Replica, Silences};
+use crate::json::info::{PeerIdleTimes, Replica};
 
 /// Number of checks before a problem is reported, and the delay between them. A leadership transfer takes less time than that.
-const LOOKS: u32 = 6;
-const PAUSE: Duration = Duration::from_millis(100);
+const MAX_CHECKS: u32 = 6;
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The metadata group's leader and, if this node is the leader, its followers.
 #[derive(Clone, Debug, Serialize)]
@@ -31,7 +31,7 @@ pub(super) struct MetaCluster {
 /// Returns `None` on a standalone node.
 pub(super) fn meta(jetstream: &JetStream) -> Option<MetaCluster> {
     let streams = jetstream.streams().filter(|streams| streams.is_clustered())?;
-    let group = streams.names_group();
+    let group = streams.metadata_group_info();
     let leader = group
         .members
         .iter()
@@ -40,7 +40,7 @@ pub(super) fn meta(jetstream: &JetStream) -> Option<MetaCluster> {
         name: jetstream.front.cluster().unwrap_or_default().to_owned(),
         leader: leader.map(|member| member.name.clone()).unwrap_or_default(),
         peer: leader.map(|member| member.node.to_string()).unwrap_or_default(),
-        replicas: match group.leads {
+        replicas: match group.is_leader {
             true => replicas(jetstream, &group, streams.node()),
             false => Vec::new(),
         },
@@ -50,19 +50,19 @@ pub(super) fn meta(jetstream: &JetStream) -> Option<MetaCluster> {
 }
 
 /// Whether this node leads the metadata group or is standalone.
-pub(super) fn leads_names(jetstream: &JetStream) -> bool {
+pub(super) fn is_metadata_leader(jetstream: &JetStream) -> bool {
     let streams = jetstream.streams();
-    streams.is_some_and(|streams| !streams.is_clustered() || streams.names_group().leads)
+    streams.is_some_and(|streams| !streams.is_clustered() || streams.metadata_group_info().is_leader)
 }
 
-fn replicas(jetstream: &JetStream, group: &GroupInfo, own: u64) -> Vec<Replica> {
-    let silences = jetstream.silences();
-    let others = group.members.iter().filter(|member| member.node != own);
+fn replicas(jetstream: &JetStream, group: &GroupInfo, local_node: u64) -> Vec<Replica> {
+    let idle_times = jetstream.peer_idle_times();
+    let others = group.members.iter().filter(|member| member.node != local_node);
     let replica = |member: &mainstem_streams::Member| Replica {
         name: member.name.clone(),
         current: member.is_connected && member.lag == Some(0),
         offline: !member.is_connected,
-        active: silences.get(&member.node.to_string()).copied().unwrap_or(0),
+        active: idle_times.get(&member.node.to_string()).copied().unwrap_or(0),
         lag: member.lag.unwrap_or(0),
         peer: member.node.to_string(),
     };
@@ -76,23 +76,23 @@ impl JetStream {
     }
 
     /// The time since each peer's last activity.
-    pub(crate) fn silences(&self) -> Silences {
+    pub(crate) fn peer_idle_times(&self) -> PeerIdleTimes {
         let routes = self
             .front
             .peers()
             .map(|peers| peers.last_activity())
             .unwrap_or_default();
         let now = SystemTime::now();
-        let silence = |(node, last_activity)| {
-            let silence = now.duration_since(last_activity).ok()?;
-            Some((node, silence.as_nanos() as u64))
+        let idle_time = |(node, last_activity)| {
+            let idle_time = now.duration_since(last_activity).ok()?;
+            Some((node, idle_time.as_nanos() as u64))
         };
-        routes.into_iter().filter_map(silence).collect()
+        routes.into_iter().filter_map(idle_time).collect()
     }
 }
 
 /// Counts this node's groups that have more than one member.
-pub(super) fn shared_groups(streams: &Streams) -> usize {
+pub(super) fn replicated_group_count(streams: &Streams) -> usize {
     let groups = streams.groups();
     groups.iter().filter(|group| group.members.len() > 1).count()
 }
@@ -107,19 +107,19 @@ pub(super) fn health(jetstream: &Arc<JetStream>) -> HealthCheck {
 
 /// Reports a problem only if it persists through `MAX_CHECKS` checks.
 async fn check(jetstream: &JetStream, request: &Request) -> Result<(), Unhealthy> {
-    let mut looks = 1;
-    while let Some(problem) = problem(jetstream, request) {
-        if looks == LOOKS {
+    let mut checks = 1;
+    while let Some(problem) = find_problem(jetstream, request) {
+        if checks == MAX_CHECKS {
             return Err(Unhealthy::unavailable(problem));
         }
-        looks += 1;
-        tokio::time::sleep(PAUSE).await;
+        checks += 1;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Describes the first problem that makes this node unhealthy in the cluster, if any.
-fn problem(jetstream: &JetStream, request: &Request) -> Option<String> {
+fn find_problem(jetstream: &JetStream, request: &Request) -> Option<String> {
     let is_set = |switch: &str| request.query.bool(switch).unwrap_or_default();
     if ["js-server-only", "js-enabled-only", "js-enabled"]
         .into_iter()
@@ -128,10 +128,10 @@ fn problem(jetstream: &JetStream, request: &Request) -> Option<String> {
         return None;
     }
     let streams = jetstream.streams().filter(|streams| streams.is_clustered())?;
-    if streams.names_group().leader.is_none() {
+    if streams.metadata_group_info().leader.is_none() {
         return Some("JetStream has not established contact with a meta leader".to_owned());
     }
-    if !streams.is_known() {
+    if !streams.is_member() {
         return Some("JetStream is not current with the meta leader".to_owned());
     }
     if is_set("js-meta-only") {
@@ -145,6 +145,6 @@ fn problem(jetstream: &JetStream, request: &Request) -> Option<String> {
     {
         return Some(format!("JetStream group {} cannot commit", stalled.name));
     }
-    let without = groups.iter().find(|group| group.leader.is_none())?;
-    Some(format!("JetStream group {} has no leader", without.name))
+    let leaderless = groups.iter().find(|group| group.leader.is_none())?;
+    Some(format!("JetStream group {} has no leader", leaderless.name))
 }

@@ -9,16 +9,16 @@ use serde::Serialize;
 use super::cluster::{self, MetaCluster};
 use super::{Config, Stats};
 use crate::FrontContext;
-use crate::json::info::{ApiStats, ClusterInfo, ConsumerInfo, Shown, StreamInfo};
+use crate::json::info::{ApiStats, ClusterInfo, ConsumerInfo, InfoDetail, StreamInfo};
 use crate::json::is_default;
 use crate::json::time::Time;
 use crate::now_ns;
 use crate::{JetStream, RequestLimits};
 
 /// Default number of accounts in a response.
-const ACCOUNTS_LIMIT: usize = 1024;
+const DEFAULT_ACCOUNTS_LIMIT: usize = 1024;
 /// Page size for listing consumers.
-const PAGE: usize = 256;
+const PAGE_SIZE: usize = 256;
 
 /// Query parameters of `/jsz`.
 #[derive(Clone, Debug, Default)]
@@ -51,7 +51,7 @@ impl Options {
             raft: query.bool("raft")?,
             leader_only: query.bool("leader-only")?,
             offset: usize::try_from(query.uint("offset")?).unwrap_or(usize::MAX),
-            limit: if limit == 0 { ACCOUNTS_LIMIT } else { limit },
+            limit: if limit == 0 { DEFAULT_ACCOUNTS_LIMIT } else { limit },
         })
     }
 }
@@ -115,61 +115,64 @@ impl Jsz {
 }
 
 pub(super) async fn jsz(jetstream: &JetStream, options: &Options) -> Jsz {
-    let used = jetstream.used();
+    let usage = jetstream.account_usage();
     let streams = jetstream.streams();
     let of_account = |(name, _): &(String, AccountInfo)| {
-        let here = streams.as_ref().map(|streams| streams.streams_here(name));
-        (name.clone(), here.unwrap_or_default())
+        let local_streams = streams.as_ref().map(|streams| streams.local_streams(name));
+        (name.clone(), local_streams.unwrap_or_default())
     };
     // Each node reports only its local replicas.
-    let mut here: BTreeMap<String, Vec<mainstem_streams::StreamInfo>> = used.iter().map(of_account).collect();
+    let mut local_streams: BTreeMap<String, Vec<mainstem_streams::StreamInfo>> =
+        usage.iter().map(of_account).collect();
     let is_led = |info: &&mainstem_streams::StreamInfo| {
         let cluster = info.cluster.as_ref();
         options.raft && cluster.is_none_or(|cluster| cluster.leader_since_ns > 0)
     };
-    let led = || here.values().flatten().filter(is_led);
-    let mut answer = Jsz {
+    let led = || local_streams.values().flatten().filter(is_led);
+    let mut response = Jsz {
         stats: jetstream.stats(),
         server_id: jetstream.front.server_id.clone(),
         now: Time(now_ns()),
         disabled: jetstream.streams().is_none(),
-        config: jetstream.shown_config(),
+        config: jetstream.monitor_config(),
         limits: Some(jetstream.config.limits),
-        streams: here.values().map(Vec::len).sum(),
+        streams: local_streams.values().map(Vec::len).sum(),
         streams_leader: led().count(),
         // A consumer has the same leader as its stream.
         consumers_leader: led().map(|info| info.state.consumers).sum(),
-        consumers: used.iter().map(|(_, info)| info.consumers).sum(),
-        messages: here.values().flatten().map(|info| info.state.msgs).sum(),
-        bytes: used
+        consumers: usage.iter().map(|(_, info)| info.consumers).sum(),
+        messages: local_streams.values().flatten().map(|info| info.state.msgs).sum(),
+        bytes: usage
             .iter()
             .map(|(_, info)| info.memory_bytes + info.store_bytes)
             .sum(),
         meta_cluster: cluster::meta(jetstream),
         account_details: Vec::new(),
-        total: used.len(),
+        total: usage.len(),
     };
-    let shown = used.into_iter().filter(|(name, _)| match &options.account {
+    let selected = usage.into_iter().filter(|(name, _)| match &options.account {
         Some(account) => name == account,
         None => options.accounts,
     });
-    for (name, info) in shown.skip(options.offset).take(options.limit) {
-        let streams = here.remove(&name).unwrap_or_default();
+    for (name, info) in selected.skip(options.offset).take(options.limit) {
+        let streams = local_streams.remove(&name).unwrap_or_default();
         let detail = detail(jetstream, name, &info, streams, options).await;
-        answer.account_details.push(detail);
+        response.account_details.push(detail);
     }
-    answer
+    response
 }
 
 async fn detail(
     jetstream: &JetStream,
     name: String,
     info: &AccountInfo,
-    here: Vec<mainstem_streams::StreamInfo>,
+    local_streams: Vec<mainstem_streams::StreamInfo>,
     options: &Options,
 ) -> AccountDetail {
     let stream_detail = match jetstream.streams() {
-        Some(streams) if options.streams => stream_details(jetstream, &streams, &name, here, options).await,
+        Some(streams) if options.streams => {
+            stream_details(jetstream, &streams, &name, local_streams, options).await
+        }
         _ => Vec::new(),
     };
     AccountDetail {
@@ -195,21 +198,27 @@ async fn stream_details(
     jetstream: &JetStream,
     streams: &Streams,
     account: &str,
-    here: Vec<mainstem_streams::StreamInfo>,
+    local_streams: Vec<mainstem_streams::StreamInfo>,
     options: &Options,
 ) -> Vec<StreamDetail> {
-    let silences = jetstream.silences();
-    let mut details = Vec::with_capacity(here.len());
-    let names: Vec<_> = here.iter().map(|info| info.config.name.to_string()).collect();
-    for (name, info) in names.into_iter().zip(jetstream.describe_all(account, here).await) {
+    let idle_times = jetstream.peer_idle_times();
+    let mut details = Vec::with_capacity(local_streams.len());
+    let names: Vec<_> = local_streams
+        .iter()
+        .map(|info| info.config.name.to_string())
+        .collect();
+    for (name, info) in names
+        .into_iter()
+        .zip(jetstream.describe_all(account, local_streams).await)
+    {
         let consumer_detail = match options.consumers {
             true => all_consumers(streams, account, &name).await,
             false => Vec::new(),
         };
         let mut info = info.into_detail(options.config);
         info.cluster = Some(match info.cluster {
-            Some(cluster) => cluster.with_silences(&silences),
-            None => ClusterInfo::alone(&jetstream.front.server_name()),
+            Some(cluster) => cluster.with_idle_times(&idle_times),
+            None => ClusterInfo::standalone(&jetstream.front.server_name()),
         });
         details.push(StreamDetail {
             name,
@@ -224,13 +233,15 @@ async fn stream_details(
 async fn all_consumers(streams: &Streams, account: &str, stream: &str) -> Vec<ConsumerInfo> {
     let mut details = Vec::new();
     loop {
-        let page = streams.consumers_now(account, stream, details.len(), PAGE).await;
+        let page = streams
+            .local_consumer_list(account, stream, details.len(), PAGE_SIZE)
+            .await;
         let items = page.map(|page| page.items).unwrap_or_default();
         if items.is_empty() {
             return details;
         }
         let now_ns = now_ns();
-        let show = |info| ConsumerInfo::new(info, Shown::Listed, now_ns);
+        let show = |info| ConsumerInfo::new(info, InfoDetail::ListEntry, now_ns);
         details.extend(items.into_iter().map(show));
     }
 }

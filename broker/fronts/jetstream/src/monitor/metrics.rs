@@ -12,7 +12,7 @@ use crate::{FrontContext, JetStream};
 /// account and name are chosen.
 const MAX_LABELS: usize = 1000;
 /// Page size for listing streams and consumers.
-const PAGE: usize = 256;
+const PAGE_SIZE: usize = 256;
 
 /// The source of JetStream metrics. Yields none while JetStream is disabled.
 pub(super) struct Metrics(pub(super) Arc<FrontContext>);
@@ -26,20 +26,20 @@ impl MetricSource for Metrics {
             let Some(streams) = jetstream.streams() else {
                 return Vec::new();
             };
-            let mut families = of_the_api(&jetstream);
-            let mut shown = Shown::default();
-            for account in jetstream.used().into_iter().map(|(name, _)| name) {
-                collect(&streams, &account, &mut shown).await;
+            let mut families = api_families(&jetstream);
+            let mut collected = Collected::default();
+            for account in jetstream.account_usage().into_iter().map(|(name, _)| name) {
+                collect(&streams, &account, &mut collected).await;
             }
-            families.extend(shown.of_streams());
-            families.extend(shown.behind());
-            families.extend(shown.of_consumers());
+            families.extend(collected.stream_families());
+            families.extend(collected.backlog_families());
+            families.extend(collected.consumer_families());
             families
         })
     }
 }
 
-fn of_the_api(jetstream: &JetStream) -> Vec<Family> {
+fn api_families(jetstream: &JetStream) -> Vec<Family> {
     let stats = jetstream.api.stats();
     vec![
         Family::counter(
@@ -68,14 +68,14 @@ fn of_the_api(jetstream: &JetStream) -> Vec<Family> {
 /// The streams and consumers that get their own time series, each with its account. Consumers also carry their stream's last
 /// sequence.
 #[derive(Default)]
-struct Shown {
-    streams: Vec<(String, StreamInfo, Option<Behind>)>,
+struct Collected {
+    streams: Vec<(String, StreamInfo, Option<Backlog>)>,
     consumers: Vec<(String, ConsumerInfo, u64)>,
 }
 
 /// The combined backlog of one stream's consumers.
 #[derive(Clone, Copy, Default)]
-struct Behind {
+struct Backlog {
     /// Summed over all consumers.
     pending: u64,
     ack_pending: u64,
@@ -83,7 +83,7 @@ struct Behind {
     lag: u64,
 }
 
-impl Behind {
+impl Backlog {
     fn add(&mut self, consumer: &ConsumerInfo, last_seq: u64) {
         self.pending += consumer.num_pending;
         self.ack_pending += consumer.num_ack_pending as u64;
@@ -96,10 +96,10 @@ fn lag(consumer: &ConsumerInfo, last_seq: u64) -> u64 {
     last_seq.saturating_sub(consumer.ack_floor.stream)
 }
 
-async fn collect(streams: &Streams, account: &str, shown: &mut Shown) {
+async fn collect(streams: &Streams, account: &str, collected: &mut Collected) {
     let mut offset = 0;
-    while shown.streams.len() < MAX_LABELS {
-        let limit = PAGE.min(MAX_LABELS - shown.streams.len());
+    while collected.streams.len() < MAX_LABELS {
+        let limit = PAGE_SIZE.min(MAX_LABELS - collected.streams.len());
         let page = streams.stream_list(account, None, offset, limit).await;
         let items = page.map(|page| page.items).unwrap_or_default();
         if items.is_empty() {
@@ -107,8 +107,8 @@ async fn collect(streams: &Streams, account: &str, shown: &mut Shown) {
         }
         offset += items.len();
         for info in items {
-            let behind = collect_consumers(streams, account, &info, shown).await;
-            shown.streams.push((account.to_owned(), info, behind));
+            let backlog = collect_consumers(streams, account, &info, collected).await;
+            collected.streams.push((account.to_owned(), info, backlog));
         }
     }
 }
@@ -118,13 +118,13 @@ async fn collect_consumers(
     streams: &Streams,
     account: &str,
     stream: &StreamInfo,
-    shown: &mut Shown,
-) -> Option<Behind> {
-    let (mut offset, mut behind) = (0, Behind::default());
-    while shown.consumers.len() < MAX_LABELS && offset < stream.state.consumers {
-        let limit = PAGE.min(MAX_LABELS - shown.consumers.len());
+    collected: &mut Collected,
+) -> Option<Backlog> {
+    let (mut offset, mut backlog) = (0, Backlog::default());
+    while collected.consumers.len() < MAX_LABELS && offset < stream.state.consumers {
+        let limit = PAGE_SIZE.min(MAX_LABELS - collected.consumers.len());
         let page = streams
-            .consumers_now(account, &stream.config.name, offset, limit)
+            .local_consumer_list(account, &stream.config.name, offset, limit)
             .await;
         let items = page.map(|page| page.items).unwrap_or_default();
         if items.is_empty() {
@@ -132,17 +132,17 @@ async fn collect_consumers(
         }
         offset += items.len();
         for info in items {
-            behind.add(&info, stream.state.last_seq);
-            shown
+            backlog.add(&info, stream.state.last_seq);
+            collected
                 .consumers
                 .push((account.to_owned(), info, stream.state.last_seq));
         }
     }
-    (offset >= stream.state.consumers).then_some(behind)
+    (offset >= stream.state.consumers).then_some(backlog)
 }
 
-impl Shown {
-    fn of_streams(&self) -> Vec<Family> {
+impl Collected {
+    fn stream_families(&self) -> Vec<Family> {
         let family = |name: &'static str, help: &'static str, value: fn(&StreamInfo) -> u64| {
             self.streams
                 .iter()
@@ -174,37 +174,37 @@ impl Shown {
     }
 
     /// Backlog metrics of the streams whose consumers were all collected.
-    fn behind(&self) -> Vec<Family> {
-        let family = |name: &'static str, help: &'static str, value: fn(Behind) -> u64| {
+    fn backlog_families(&self) -> Vec<Family> {
+        let family = |name: &'static str, help: &'static str, value: fn(Backlog) -> u64| {
             let known = self
                 .streams
                 .iter()
-                .filter_map(|(account, info, behind)| Some((account, info, (*behind)?)));
-            known.fold(Family::gauge(name, help), |family, (account, info, behind)| {
+                .filter_map(|(account, info, backlog)| Some((account, info, (*backlog)?)));
+            known.fold(Family::gauge(name, help), |family, (account, info, backlog)| {
                 let labels = [("account", &**account), ("stream", &*info.config.name)];
-                family.with(&labels, value(behind))
+                family.with(&labels, value(backlog))
             })
         };
         vec![
             family(
                 "mainstem_stream_pending",
                 "Messages pending delivery, across all consumers of a stream.",
-                |behind| behind.pending,
+                |backlog| backlog.pending,
             ),
             family(
                 "mainstem_stream_ack_pending",
                 "Messages pending acknowledgement, across all consumers of a stream.",
-                |behind| behind.ack_pending,
+                |backlog| backlog.ack_pending,
             ),
             family(
                 "mainstem_stream_lag",
                 "The largest lag of a stream's consumers.",
-                |behind| behind.lag,
+                |backlog| backlog.lag,
             ),
         ]
     }
 
-    fn of_consumers(&self) -> Vec<Family> {
+    fn consumer_families(&self) -> Vec<Family> {
         let family = |name: &'static str, help: &'static str, value: fn(&ConsumerInfo, u64) -> u64| {
             let family = Family::gauge(name, help);
             self.consumers

@@ -23,27 +23,27 @@ pub const NOT_LEADER: &str = "filtered response: not leader";
 /// Registers `/jsz`, `/raftz`, the metrics and the health checks. They look up the JetStream service on each request.
 pub fn register(registry: &mut Registry, front: &Arc<FrontContext>) {
     let served = Arc::clone(front);
-    let answer = move |request: Request| {
+    let respond = move |request: Request| {
         let front = Arc::clone(&served);
         async move {
             let options = jsz::Options::parse(&request.query)?;
             let jetstream = front.jetstream();
-            let leads = jetstream
+            let is_leader = jetstream
                 .as_ref()
-                .is_some_and(|jetstream| cluster::leads_names(jetstream));
-            if options.leader_only && !leads {
+                .is_some_and(|jetstream| cluster::is_metadata_leader(jetstream));
+            if options.leader_only && !is_leader {
                 return Ok(Reply::error(400, NOT_LEADER));
             }
-            let answer = match &jetstream {
+            let respond = match &jetstream {
                 Some(jetstream) => jsz::jsz(jetstream, &options).await,
                 None => jsz::Jsz::disabled(&front),
             };
-            Ok::<_, BadQuery>(Reply::json(&answer))
+            Ok::<_, BadQuery>(Reply::json(&respond))
         }
     };
-    registry.route("/jsz", handler(answer));
+    registry.route("/jsz", handler(respond));
     let served = Arc::clone(front);
-    let answer = move |request: Request| {
+    let respond = move |request: Request| {
         let jetstream = served.jetstream();
         async move {
             match jetstream {
@@ -52,14 +52,14 @@ pub fn register(registry: &mut Registry, front: &Arc<FrontContext>) {
             }
         }
     };
-    registry.route("/raftz", handler(answer));
-    registry.health("JETSTREAM", if_served(front, cluster::health));
+    registry.route("/raftz", handler(respond));
+    registry.health("JETSTREAM", if_enabled(front, cluster::health));
     registry.metrics(Arc::new(metrics::Metrics(Arc::clone(front))));
-    registry.health("STREAM", if_served(front, health));
+    registry.health("STREAM", if_enabled(front, health));
 }
 
 /// Wraps a health check so that it passes while JetStream is disabled.
-fn if_served(front: &Arc<FrontContext>, check: fn(&Arc<JetStream>) -> HealthCheck) -> HealthCheck {
+fn if_enabled(front: &Arc<FrontContext>, check: fn(&Arc<JetStream>) -> HealthCheck) -> HealthCheck {
     let front = Arc::clone(front);
     Arc::new(move |request| match front.jetstream() {
         Some(jetstream) => check(&jetstream)(request),
@@ -79,7 +79,7 @@ pub struct JetStreamVarz {
 
 impl JetStreamVarz {
     /// Clears the store directory, which is meaningful only on this machine.
-    pub fn without_folder(self) -> Self {
+    pub fn without_store_dir(self) -> Self {
         let config = Config {
             store_dir: String::new(),
             ..self.config
@@ -119,15 +119,16 @@ impl JetStream {
     /// JetStream's section of `/varz`.
     pub fn varz(&self) -> JetStreamVarz {
         JetStreamVarz {
-            config: self.shown_config(),
+            config: self.monitor_config(),
             stats: self.stats(),
             meta: cluster::meta(self),
             limits: self.config.limits,
         }
     }
 
-    fn shown_config(&self) -> Config {
-        let [max_memory, max_storage] = [0, 1].map(|of| self.bounds[of].load(Ordering::Relaxed));
+    fn monitor_config(&self) -> Config {
+        let [max_memory, max_storage] =
+            [0, 1].map(|index| self.storage_limits[index].load(Ordering::Relaxed));
         Config {
             max_memory,
             max_storage,
@@ -139,27 +140,27 @@ impl JetStream {
     }
 
     fn stats(&self) -> Stats {
-        let used = self.used();
-        let sum = |part: fn(&AccountInfo) -> u64| used.iter().map(|(_, info)| part(info)).sum();
+        let usage = self.account_usage();
+        let sum = |part: fn(&AccountInfo) -> u64| usage.iter().map(|(_, info)| part(info)).sum();
         Stats {
             memory: sum(|info| info.memory_bytes),
             storage: sum(|info| info.store_bytes),
             reserved_memory: sum(|info| info.reserved_memory_bytes),
             reserved_storage: sum(|info| info.reserved_store_bytes),
-            accounts: used.len(),
+            accounts: usage.len(),
             ha_assets: self
                 .streams()
-                .map_or(0, |streams| cluster::shared_groups(&streams)),
+                .map_or(0, |streams| cluster::replicated_group_count(&streams)),
             api: self.api.stats(),
         }
     }
 
     /// The usage of each account that has JetStream, sorted by name.
-    fn used(&self) -> Vec<(String, AccountInfo)> {
+    fn account_usage(&self) -> Vec<(String, AccountInfo)> {
         let Some(streams) = self.streams() else {
             return Vec::new();
         };
-        let mut used: Vec<_> = self
+        let mut usage: Vec<_> = self
             .enabled_accounts()
             .into_iter()
             .map(|name| {
@@ -167,8 +168,8 @@ impl JetStream {
                 (name, info)
             })
             .collect();
-        used.sort_by(|(one, _), (other, _)| one.cmp(other));
-        used
+        usage.sort_by(|(one, _), (other, _)| one.cmp(other));
+        usage
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mainstem_monitoring::{Reply, Request};
-use mainstem_streams::{GroupInfo, GroupUse, Member};
+use mainstem_streams::{GroupInfo, GroupUsage, Member};
 use serde::Serialize;
 
 use crate::JetStream;
@@ -49,45 +49,45 @@ pub(super) async fn serve(jetstream: Arc<JetStream>, request: Request) -> Reply 
     let Some(streams) = jetstream.streams().filter(|streams| streams.is_clustered()) else {
         return Reply::error(404, "No Raft nodes registered");
     };
-    let held = streams.group_use();
+    let usage = streams.group_usage();
     let account = request.query.get("acc");
     let name = request.query.get("group");
     let groups = streams.groups();
     let shown = groups
         .iter()
-        .filter(|group| account.is_none_or(|account| is_of(held.get(&group.id), account)));
+        .filter(|group| account.is_none_or(|account| has_account(usage.get(&group.id), account)));
     let named: BTreeMap<_, _> = shown
         .map(|group| {
-            let streams_held = held.get(&group.id).map_or(0, |held| held.streams);
-            (shown_name(group), describe(group, streams.node(), streams_held))
+            let stream_count = usage.get(&group.id).map_or(0, |usage| usage.streams);
+            (display_name(group), describe(group, streams.node(), stream_count))
         })
         .filter(|(shown, _)| name.is_none_or(|name| shown == name))
         .collect();
-    let mut answer = Raftz::new();
+    let mut response = Raftz::new();
     if !named.is_empty() {
         let account = account.unwrap_or(&jetstream.front.system_account);
-        answer.insert(account.to_owned(), named);
+        response.insert(account.to_owned(), named);
     }
-    Reply::json(&answer)
+    Reply::json(&response)
 }
 
-fn is_of(held: Option<&GroupUse>, account: &str) -> bool {
-    held.is_some_and(|held| held.accounts.contains(account))
+fn has_account(usage: Option<&GroupUsage>, account: &str) -> bool {
+    usage.is_some_and(|usage| usage.accounts.contains(account))
 }
 
-fn shown_name(group: &GroupInfo) -> String {
+fn display_name(group: &GroupInfo) -> String {
     match group.id {
         0 => META.to_owned(),
         _ => group.name.to_string(),
     }
 }
 
-fn describe(group: &GroupInfo, own: u64, streams: usize) -> RaftGroup {
+fn describe(group: &GroupInfo, local_node: u64, streams: usize) -> RaftGroup {
     let voters = group.members.iter().filter(|member| member.is_voter).count();
-    let is_voter = |member: &&Member| member.node == own && member.is_voter;
+    let is_voter = |member: &&Member| member.node == local_node && member.is_voter;
     RaftGroup {
-        id: own.to_string(),
-        state: match (group.leads, group.leader) {
+        id: local_node.to_string(),
+        state: match (group.is_leader, group.leader) {
             (true, _) => "LEADER",
             (false, Some(_)) => "FOLLOWER",
             (false, None) if group.members.iter().any(|member| is_voter(&member)) => "CANDIDATE",
@@ -105,7 +105,7 @@ fn describe(group: &GroupInfo, own: u64, streams: usize) -> RaftGroup {
         peers: group
             .members
             .iter()
-            .filter(|member| member.node != own)
+            .filter(|member| member.node != local_node)
             .map(|member| (member.node.to_string(), peer(member)))
             .collect(),
     }
@@ -137,7 +137,7 @@ mod tests {
             name: "R3F-17".into(),
             leader: Some(1),
             term: 4,
-            leads: true,
+            is_leader: true,
             last_index: 12,
             committed: 11,
             applied: 10,
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_as_its_leader_shows_it() {
+    fn leader_reports_its_group_and_peers() {
         let shown = serde_json::to_string(&describe(&group(), 1, 2)).unwrap_or_default();
         let expected = concat!(
             r#"{"id":"1","state":"LEADER","size":3,"quorum_needed":2,"committed":10,"applied":9,"leader":"1","#,
@@ -159,14 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn states() {
-        let state = |leads, leader, own| {
+    fn state_without_leadership_is_follower_or_candidate() {
+        let state = |leads, leader, local_node| {
             let group = GroupInfo {
-                leads,
+                is_leader: leads,
                 leader,
                 ..group()
             };
-            describe(&group, own, 0).state
+            describe(&group, local_node, 0).state
         };
         assert_eq!(state(false, Some(2), 1), "FOLLOWER");
         assert_eq!(state(false, None, 1), "CANDIDATE");
@@ -174,8 +174,8 @@ mod tests {
     }
 
     #[test]
-    fn the_group_of_names_has_nats_servers_name() {
-        assert_eq!(shown_name(&GroupInfo { id: 0, ..group() }), "_meta_");
-        assert_eq!(shown_name(&group()), "R3F-17");
+    fn metadata_group_uses_nats_servers_name() {
+        assert_eq!(display_name(&GroupInfo { id: 0, ..group() }), "_meta_");
+        assert_eq!(display_name(&group()), "R3F-17");
     }
 }

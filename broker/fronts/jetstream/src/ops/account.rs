@@ -6,7 +6,7 @@ use crate::json::info::AccountInfo;
 
 pub(super) async fn info(context: &Context<'_>) -> Result<Option<AccountInfo>, ApiError> {
     context.streams.refresh().await?;
-    let info = context.streams.account_info_of_all(context.account).await;
+    let info = context.streams.cluster_account_info(context.account).await;
     let api = context.request.counts.stats(0);
     let mut info = AccountInfo::new(&info, api);
     info.domain = context.domain();

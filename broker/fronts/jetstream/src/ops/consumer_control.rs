@@ -2,19 +2,24 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, Context, checked};
+use super::{ApiResponse, Context, run_checked};
 use crate::error::ApiError;
-use crate::json::info::{ConsumerInfo, Shown, Success};
+use crate::json::info::{ConsumerInfo, InfoDetail, Success};
 use crate::json::time::Time;
 use crate::json::{self, is_default, version};
 use crate::now_ns;
 use crate::subject::ControlVerb;
 
-pub(super) async fn answer(context: &Context<'_>, verb: ControlVerb, stream: &str, consumer: &str) -> Answer {
+pub(super) async fn execute(
+    context: &Context<'_>,
+    verb: ControlVerb,
+    stream: &str,
+    consumer: &str,
+) -> ApiResponse {
     match verb {
-        ControlVerb::Pause => checked("consumer_pause", context, pause(context, stream, consumer)).await,
-        ControlVerb::Reset => checked("consumer_reset", context, reset(context, stream, consumer)).await,
-        ControlVerb::Unpin => checked("consumer_unpin", context, unpin(context, stream, consumer)).await,
+        ControlVerb::Pause => run_checked("consumer_pause", context, pause(context, stream, consumer)).await,
+        ControlVerb::Reset => run_checked("consumer_reset", context, reset(context, stream, consumer)).await,
+        ControlVerb::Unpin => run_checked("consumer_unpin", context, unpin(context, stream, consumer)).await,
     }
 }
 
@@ -72,7 +77,7 @@ async fn reset(context: &Context<'_>, stream: &str, consumer: &str) -> Result<Re
         .reset_consumer(context.account, stream, consumer, (seq > 0).then_some(seq))
         .await?;
     Ok(ResetResponse {
-        info: Some(ConsumerInfo::new(info, Shown::Versions, now_ns())),
+        info: Some(ConsumerInfo::new(info, InfoDetail::WithVersions, now_ns())),
         reset_seq,
     })
 }

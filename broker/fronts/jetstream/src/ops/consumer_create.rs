@@ -6,7 +6,7 @@ use mainstem_streams::config;
 use super::Context;
 use crate::error::ApiError;
 use crate::json::consumer::ConsumerConfig;
-use crate::json::info::{ConsumerInfo, Shown};
+use crate::json::info::{ConsumerInfo, InfoDetail};
 use crate::json::request::ConsumerCreate;
 use crate::json::version;
 use crate::now_ns;
@@ -21,7 +21,7 @@ pub(super) async fn create(
     if request.stream_name != stream {
         return Err(ApiError::stream_mismatch());
     }
-    name(subject, &mut request.config)?;
+    apply_subject_name(subject, &mut request.config)?;
     if request.config.num_replicas > 1 && !context.streams.is_clustered() {
         return Err(ApiError::replicas_not_supported());
     }
@@ -45,11 +45,11 @@ pub(super) async fn create(
         .streams
         .create_consumer(context.account, stream, config, action, pedantic)
         .await?;
-    Ok(Some(ConsumerInfo::new(info, Shown::Versions, now_ns())))
+    Ok(Some(ConsumerInfo::new(info, InfoDetail::WithVersions, now_ns())))
 }
 
 /// Takes the consumer's name from the subject, and checks that the configuration agrees with the subject.
-fn name(subject: ConsumerSubject<'_>, config: &mut ConsumerConfig) -> Result<(), ApiError> {
+fn apply_subject_name(subject: ConsumerSubject<'_>, config: &mut ConsumerConfig) -> Result<(), ApiError> {
     let name = match subject {
         ConsumerSubject::Ephemeral { .. } => &config.name,
         ConsumerSubject::Durable { durable, .. } => durable,

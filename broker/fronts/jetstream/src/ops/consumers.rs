@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::{Context, LIST_LIMIT, NAMES_LIMIT};
 use crate::error::ApiError;
-use crate::json::info::{ConsumerInfo, Paged, Shown, Success};
+use crate::json::info::{ConsumerInfo, InfoDetail, Paged, Success};
 use crate::json::request::List;
 use crate::now_ns;
 
@@ -44,14 +44,14 @@ pub(super) async fn list(context: &Context<'_>, stream: &str) -> Result<Consumer
         .consumer_list(context.account, stream, list.offset(), LIST_LIMIT)
         .await?;
     let now_ns = now_ns();
-    let show = |info| ConsumerInfo::new(info, Shown::Listed, now_ns);
+    let to_json = |info| ConsumerInfo::new(info, InfoDetail::ListEntry, now_ns);
     Ok(Consumers {
         paged: Paged {
             total: page.total,
             offset: page.offset,
             limit: LIST_LIMIT,
         },
-        consumers: page.items.into_iter().map(show).collect(),
+        consumers: page.items.into_iter().map(to_json).collect(),
     })
 }
 
@@ -65,10 +65,10 @@ pub(super) async fn info(
         .streams
         .consumer_info(context.account, stream, consumer)
         .await?;
-    let mut info = ConsumerInfo::new(info, Shown::Versions, now_ns());
+    let mut info = ConsumerInfo::new(info, InfoDetail::WithVersions, now_ns());
     info.cluster = info
         .cluster
-        .map(|cluster| cluster.with_silences(&context.jetstream.silences()));
+        .map(|cluster| cluster.with_idle_times(&context.jetstream.peer_idle_times()));
     Ok(Some(info))
 }
 

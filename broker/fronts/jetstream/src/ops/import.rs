@@ -9,7 +9,7 @@ use mainstem_record::{Native, Record};
 use mainstem_routing::sources::{filters, hold_name, imported_conditions, source_id};
 use mainstem_streams::command::{Conditions, Import, Link, SeqPair, SourceSeq};
 use mainstem_streams::config::{self, DeliverPolicy, Retention, StreamConfig, StreamSource};
-use mainstem_streams::{Error, Level5, StoreBatch, StreamRef};
+use mainstem_streams::{Error, Format5, StoreBatch, StreamRef};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -87,8 +87,8 @@ struct Consumer {
     consumer_seq: u64,
 }
 
-fn invalid(why: impl Into<String>) -> ApiError {
-    ApiError::new(400, 10003, why)
+fn invalid(reason: impl Into<String>) -> ApiError {
+    ApiError::new(400, 10003, reason)
 }
 
 pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success, ApiError> {
@@ -98,7 +98,7 @@ pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success,
         .config(context.account, name)
         .ok_or(Error::StreamNotFound)?;
     let mut body = context.body();
-    let head: Head = line(&mut body)?;
+    let head: Head = read_json_line(&mut body)?;
     // A fully imported stream can still get a holding consumer for a stream that is still importing. The state machine refuses
     // messages and other consumers for it.
     let holder = head
@@ -110,20 +110,20 @@ pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success,
     if !config.is_importing() && !is_for_holder {
         return Err(ApiError::invalid_stream("stream is not being migrated"));
     }
-    let level = streams
-        .level_5()
+    let format = streams
+        .require_format_5()
         .await?
         .ok_or_else(|| ApiError::invalid_stream("all nodes must be upgraded before a migration"))?;
-    let batch = batch(&stream, &config, &head, body)?;
-    if let Some(refusal) = batch.store(level).await?.into_iter().next() {
+    let batch = build_batch(&stream, &config, &head, body)?;
+    if let Some(refusal) = batch.store(format).await?.into_iter().next() {
         return Err(refusal.into());
     }
     if !head.deleted.is_empty() {
-        let level = streams.level_2().await?.ok_or(Error::NotAvailable)?;
-        streams.compact(level, stream.id(), head.deleted, &[]).await?;
+        let format = streams.require_format_2().await?.ok_or(Error::NotAvailable)?;
+        streams.compact(format, stream.id(), head.deleted, &[]).await?;
     }
     if let Some(consumer) = head.consumer {
-        import_consumer(context, level, &stream, consumer).await?;
+        import_consumer(context, format, &stream, consumer).await?;
     }
     if let Some(Schedules { fired_until, next }) = head.schedules {
         let next: Vec<_> = next
@@ -131,27 +131,27 @@ pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success,
             .map(|(seq, time)| (seq, time.map(|time| time.0)))
             .collect();
         streams
-            .resume_schedules(level, &stream, &next, fired_until.0)
+            .resume_schedules(format, &stream, &next, fired_until.0)
             .await?;
     }
     if let Some(hold) = head.hold.filter(|_| config.retention != Retention::Limits) {
         let holder = holder.ok_or(Error::StreamNotFound)?;
-        import_hold(context, level, &stream, &holder, hold.consumer).await?;
+        import_hold(context, format, &stream, &holder, hold.consumer).await?;
     }
     Ok(Success::DONE)
 }
 
-fn line<T: DeserializeOwned>(body: &mut &[u8]) -> Result<T, ApiError> {
+fn read_json_line<T: DeserializeOwned>(body: &mut &[u8]) -> Result<T, ApiError> {
     let end = memchr::memchr(b'\n', body).map_or(body.len(), |at| at + 1);
-    serde_json::from_slice(take(body, end)?).map_err(ApiError::invalid_json)
+    serde_json::from_slice(read_bytes(body, end)?).map_err(ApiError::invalid_json)
 }
 
-fn take<'a>(body: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], ApiError> {
+fn read_bytes<'a>(body: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], ApiError> {
     body.split_off(..bytes)
         .ok_or_else(|| invalid("a message is truncated"))
 }
 
-fn batch(
+fn build_batch(
     stream: &StreamRef,
     config: &StreamConfig,
     head: &Head,
@@ -164,7 +164,7 @@ fn batch(
             seq,
             time: Time(timestamp_ns),
             sizes,
-        } = line(&mut body)?;
+        } = read_json_line(&mut body)?;
         if seq <= previous {
             return Err(invalid("sequences must ascend"));
         }
@@ -183,9 +183,9 @@ fn batch(
         };
         if let Some([subject, headers, payload]) = sizes {
             let (subject, headers, payload) = (
-                take(&mut body, subject)?,
-                take(&mut body, headers)?,
-                take(&mut body, payload)?,
+                read_bytes(&mut body, subject)?,
+                read_bytes(&mut body, headers)?,
+                read_bytes(&mut body, payload)?,
             );
             if !is_valid_filter(subject)
                 || is_reserved(subject)
@@ -239,7 +239,7 @@ fn batch(
 
 async fn import_consumer(
     context: &Context<'_>,
-    level: Level5,
+    format: Format5,
     stream: &StreamRef,
     consumer: Consumer,
 ) -> Result<(), ApiError> {
@@ -265,7 +265,7 @@ async fn import_consumer(
     };
     Ok(context
         .streams
-        .import_consumer(level, stream, config, consumer.created.0, position)
+        .import_consumer(format, stream, config, consumer.created.0, position)
         .await?)
 }
 
@@ -274,7 +274,7 @@ async fn import_consumer(
 /// stream.
 async fn import_hold(
     context: &Context<'_>,
-    level: Level5,
+    format: Format5,
     stream: &StreamRef,
     holder: &StreamConfig,
     consumer: Consumer,
@@ -291,7 +291,7 @@ async fn import_hold(
         return Err(Error::StreamNotFound.into());
     }
     let start_seq = next_seq(context, stream, &config, consumer.created, consumer.stream_seq).await?;
-    if consumer.stream_seq > context.streams.ends(context.account, stream.name())?.last_seq {
+    if consumer.stream_seq > context.streams.bounds(context.account, stream.name())?.last_seq {
         return Err(ApiError::invalid_stream(
             "the consumer's position is beyond the stream's last sequence",
         ));
@@ -301,7 +301,7 @@ async fn import_hold(
         let hold = config::ConsumerConfig::hold(&hold_name(holder, source), &holder.name, filters);
         context
             .streams
-            .create_hold(level, stream, hold, start_seq)
+            .create_hold(format, stream, hold, start_seq)
             .await?;
     }
     Ok(())
@@ -315,14 +315,14 @@ async fn next_seq(
     created: Time,
     floor: u64,
 ) -> Result<u64, Error> {
-    let at = |ns: u64| context.streams.seq_at(context.account, stream.name(), ns);
+    let seq_at = |ns: u64| context.streams.seq_at(context.account, stream.name(), ns);
     // nats-server reports no ack floor for a replicated consumer before its first acknowledgement.
     Ok(match (floor, config.deliver_policy) {
-        (0, DeliverPolicy::New) => at(created.0).await?,
+        (0, DeliverPolicy::New) => seq_at(created.0).await?,
         (0, DeliverPolicy::ByStartTime) => {
-            at(config.opt_start_time_ns.unwrap_or(0).max(0).unsigned_abs()).await?
+            seq_at(config.opt_start_time_ns.unwrap_or(0).max(0).unsigned_abs()).await?
         }
-        (0, DeliverPolicy::ByStartSequence) => config.opt_start_seq.min(at(u64::MAX).await?),
+        (0, DeliverPolicy::ByStartSequence) => config.opt_start_seq.min(seq_at(u64::MAX).await?),
         (floor, _) => floor.saturating_add(1),
     })
 }

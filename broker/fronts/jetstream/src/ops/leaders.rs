@@ -31,23 +31,23 @@ pub(super) async fn consumer(
 async fn step_down(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
     let request: StepDown = context.read_optional()?;
     let placement = request.placement.into();
-    let handed_over = context
+    let transfer = context
         .streams
         .controller()
         .step_down(context.account, stream, &placement);
-    handed_over.await.map_err(refusal)?;
+    transfer.await.map_err(to_api_error)?;
     Ok(Success::DONE)
 }
 
 pub(super) async fn meta(context: &Context<'_>) -> Result<Success, ApiError> {
     require_cluster(context)?;
     let request: StepDown = context.read_optional()?;
-    let handed_over = context
+    let transfer = context
         .streams
         .controller()
-        .step_down_names(&request.placement.into())
+        .step_down_metadata(&request.placement.into())
         .await;
-    handed_over.map_err(refusal)?;
+    transfer.map_err(to_api_error)?;
     Ok(Success::DONE)
 }
 
@@ -58,7 +58,7 @@ pub(super) fn require_cluster(context: &Context<'_>) -> Result<(), ApiError> {
     }
 }
 
-fn refusal(error: StepDownError) -> ApiError {
+fn to_api_error(error: StepDownError) -> ApiError {
     match error {
         StepDownError::Failed(error) => error.into(),
         placement => ApiError::no_peers(placement.to_string()),

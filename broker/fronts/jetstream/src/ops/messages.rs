@@ -16,17 +16,17 @@ pub(super) struct Message {
 pub(super) async fn get(context: &Context<'_>, stream: &str) -> Result<Message, ApiError> {
     context.expect_body()?;
     let get: MessageGet = context.read()?;
-    let several = get.batch > 0 || get.max_bytes > 0;
-    let one = MessageGet {
+    let is_batch = get.batch > 0 || get.max_bytes > 0;
+    let single = MessageGet {
         multi_last: Vec::new(),
         ..get.clone()
     };
-    if several || get.is_contradictory() || !one.is_set() {
+    if is_batch || get.is_contradictory() || !single.has_selector() {
         return Err(ApiError::bad_request());
     }
     let message = context
         .streams
-        .get_message(context.account, stream, get.one())
+        .get_message(context.account, stream, get.to_single_query())
         .await?;
     if !context.request.reader.may_read(&message.subject) {
         return Err(ApiError::denied());

@@ -29,7 +29,7 @@ const NAMES_LIMIT: usize = 1024;
 const LIST_LIMIT: usize = 256;
 
 /// An encoded API response.
-pub(crate) struct Answer {
+pub(crate) struct ApiResponse {
     /// `None` if the outcome is unknown, in which case no response is sent.
     pub(crate) json: Option<Vec<u8>>,
     pub(crate) failed: bool,
@@ -79,10 +79,10 @@ impl Context<'_> {
 }
 
 /// Executes a request on this node.
-pub(crate) async fn answer(jetstream: &Arc<JetStream>, request: &Request) -> Answer {
+pub(crate) async fn execute(jetstream: &Arc<JetStream>, request: &Request) -> ApiResponse {
     let (streams, op) = (jetstream.streams(), Op::parse(&request.subject));
     let (Some(streams), Some(op)) = (streams, op) else {
-        return finish::<Success>("system", &Err(ApiError::bad_request()));
+        return build_response::<Success>("system", &Err(ApiError::bad_request()));
     };
     let context = Context {
         jetstream,
@@ -94,35 +94,41 @@ pub(crate) async fn answer(jetstream: &Arc<JetStream>, request: &Request) -> Ans
 }
 
 /// Builds the error response for a request that could not be dispatched.
-pub(crate) fn refuse(error: &ApiError) -> Answer {
-    finish::<Success>("system", &Err(error.clone()))
+pub(crate) fn refuse(error: &ApiError) -> ApiResponse {
+    build_response::<Success>("system", &Err(error.clone()))
 }
 
-async fn run(op: Op<'_>, context: &Context<'_>) -> Answer {
+async fn run(op: Op<'_>, context: &Context<'_>) -> ApiResponse {
     match op {
-        Op::AccountInfo => checked("account_info", context, account::info(context)).await,
+        Op::AccountInfo => run_checked("account_info", context, account::info(context)).await,
         Op::StreamCreate { stream } => {
-            checked("stream_create", context, stream_create::create(context, stream)).await
+            run_checked("stream_create", context, stream_create::create(context, stream)).await
         }
         Op::StreamUpdate { stream } => {
-            checked("stream_update", context, stream_create::update(context, stream)).await
+            run_checked("stream_update", context, stream_create::update(context, stream)).await
         }
         Op::StreamImport { stream } => {
-            checked("stream_import", context, import::import(context, stream)).await
+            run_checked("stream_import", context, import::import(context, stream)).await
         }
-        Op::StreamNames => checked("stream_names", context, streams::names(context)).await,
-        Op::StreamList => checked("stream_list", context, streams::list(context)).await,
-        Op::StreamInfo { stream } => checked("stream_info", context, streams::info(context, stream)).await,
+        Op::StreamNames => run_checked("stream_names", context, streams::names(context)).await,
+        Op::StreamList => run_checked("stream_list", context, streams::list(context)).await,
+        Op::StreamInfo { stream } => {
+            run_checked("stream_info", context, streams::info(context, stream)).await
+        }
         Op::StreamDelete { stream } => {
-            checked("stream_delete", context, streams::delete(context, stream)).await
+            run_checked("stream_delete", context, streams::delete(context, stream)).await
         }
-        Op::StreamPurge { stream } => checked("stream_purge", context, streams::purge(context, stream)).await,
-        Op::MessageGet { stream } => checked("stream_msg_get", context, messages::get(context, stream)).await,
+        Op::StreamPurge { stream } => {
+            run_checked("stream_purge", context, streams::purge(context, stream)).await
+        }
+        Op::MessageGet { stream } => {
+            run_checked("stream_msg_get", context, messages::get(context, stream)).await
+        }
         Op::MessageDelete { stream } => {
-            checked("stream_msg_delete", context, messages::delete(context, stream)).await
+            run_checked("stream_msg_delete", context, messages::delete(context, stream)).await
         }
         Op::ConsumerCreate(subject) => {
-            checked(
+            run_checked(
                 "consumer_create",
                 context,
                 consumer_create::create(context, subject),
@@ -130,13 +136,13 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> Answer {
             .await
         }
         Op::ConsumerNames { stream } => {
-            checked("consumer_names", context, consumers::names(context, stream)).await
+            run_checked("consumer_names", context, consumers::names(context, stream)).await
         }
         Op::ConsumerList { stream } => {
-            checked("consumer_list", context, consumers::list(context, stream)).await
+            run_checked("consumer_list", context, consumers::list(context, stream)).await
         }
         Op::ConsumerInfo { stream, consumer } => {
-            checked(
+            run_checked(
                 "consumer_info",
                 context,
                 consumers::info(context, stream, consumer),
@@ -144,7 +150,7 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> Answer {
             .await
         }
         Op::ConsumerDelete { stream, consumer } => {
-            checked(
+            run_checked(
                 "consumer_delete",
                 context,
                 consumers::delete(context, stream, consumer),
@@ -155,9 +161,9 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> Answer {
             verb,
             stream,
             consumer,
-        } => consumer_control::answer(context, verb, stream, consumer).await,
+        } => consumer_control::execute(context, verb, stream, consumer).await,
         Op::StreamStepDown { stream } => {
-            checked(
+            run_checked(
                 "stream_leader_stepdown",
                 context,
                 leaders::stream(context, stream),
@@ -165,7 +171,7 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> Answer {
             .await
         }
         Op::ConsumerStepDown { stream, consumer } => {
-            checked(
+            run_checked(
                 "consumer_leader_stepdown",
                 context,
                 leaders::consumer(context, stream, consumer),
@@ -173,39 +179,39 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> Answer {
             .await
         }
         Op::StreamPeerRemove { stream } => {
-            checked("stream_remove_peer", context, nodes::remove_peer(context, stream)).await
+            run_checked("stream_remove_peer", context, nodes::remove_peer(context, stream)).await
         }
-        Op::ServerRemove => checked("meta_server_remove", context, nodes::remove_server(context)).await,
-        Op::Nodes(verb) => nodes::answer(context, verb).await,
-        Op::MetaStepDown => checked("meta_leader_stepdown", context, leaders::meta(context)).await,
+        Op::ServerRemove => run_checked("meta_server_remove", context, nodes::remove_server(context)).await,
+        Op::Nodes(verb) => nodes::execute(context, verb).await,
+        Op::MetaStepDown => run_checked("meta_leader_stepdown", context, leaders::meta(context)).await,
         // These operations have their own handlers and never reach this function.
         Op::Transfer(_) | Op::Next { .. } | Op::DirectGet { .. } | Op::DirectGetLast { .. } => {
-            finish::<Success>("system", &Err(ApiError::bad_request()))
+            build_response::<Success>("system", &Err(ApiError::bad_request()))
         }
     }
 }
 
 /// Runs an operation if the API level is supported and the account has JetStream, and encodes the result.
-async fn checked<Body: Serialize + Default>(
+async fn run_checked<Body: Serialize + Default>(
     kind: &str,
     context: &Context<'_>,
     operation: impl Future<Output = Result<Body, ApiError>>,
-) -> Answer {
-    let result = if context.request.too_new {
+) -> ApiResponse {
+    let result = if context.request.requires_newer_api {
         Err(ApiError::required_api_level())
     } else if !context.request.enabled {
         Err(ApiError::not_enabled_for_account())
     } else {
         operation.await
     };
-    finish(kind, &result)
+    build_response(kind, &result)
 }
 
-fn finish<Body: Serialize + Default>(kind: &str, result: &Result<Body, ApiError>) -> Answer {
+fn build_response<Body: Serialize + Default>(kind: &str, result: &Result<Body, ApiError>) -> ApiResponse {
     let error = result.as_ref().err();
-    let answered = error.is_none_or(ApiError::is_answered);
-    Answer {
-        json: answered.then(|| json::answer(kind, result)),
+    let should_respond = error.is_none_or(ApiError::should_respond);
+    ApiResponse {
+        json: should_respond.then(|| json::encode_response(kind, result)),
         failed: error.is_some(),
         is_unavailable: error.is_some_and(ApiError::is_unavailable),
     }

@@ -1,14 +1,14 @@
 //! Node administration: `SERVER.REMOVE`, `STREAM.PEER.REMOVE`, and Mainstem's own `NODE.*`.
 
-use mainstem_streams::{NodeError, NodeInfo, NodeOrder, NodeState, Replication};
+use mainstem_streams::{NodeCommand, NodeError, NodeInfo, NodeState, Replication};
 use serde::Serialize;
 
 use super::leaders::require_cluster;
-use super::{Context, checked};
+use super::{Context, run_checked};
 use crate::error::ApiError;
 use crate::json::info::Success;
 use crate::json::request;
-use crate::ops::Answer;
+use crate::ops::ApiResponse;
 use crate::subject::NodeVerb;
 
 /// The `NODE.LIST` response.
@@ -60,14 +60,14 @@ impl From<NodeInfo> for Node {
             voter: node.is_voter,
             replicas: node.replicas,
             stuck: node.stuck,
-            level: node.level,
+            level: node.format_version,
         }
     }
 }
 
 /// The result of one rebalancing step.
 #[derive(Debug, Default, Serialize)]
-struct Evened {
+struct RebalanceStep {
     /// Number of groups whose replicas are being moved.
     moving: usize,
     /// The group whose move this step started.
@@ -75,13 +75,13 @@ struct Evened {
     began: Option<u32>,
 }
 
-pub(super) async fn answer(context: &Context<'_>, verb: NodeVerb) -> Answer {
+pub(super) async fn execute(context: &Context<'_>, verb: NodeVerb) -> ApiResponse {
     match verb {
-        NodeVerb::List => checked("node_list", context, list(context)).await,
-        NodeVerb::Add => checked("node_add", context, order(context, verb)).await,
-        NodeVerb::Drain => checked("node_drain", context, order(context, verb)).await,
-        NodeVerb::Remove => checked("node_remove", context, order(context, verb)).await,
-        NodeVerb::Rebalance => checked("node_rebalance", context, even_out(context)).await,
+        NodeVerb::List => run_checked("node_list", context, list(context)).await,
+        NodeVerb::Add => run_checked("node_add", context, change_node(context, verb)).await,
+        NodeVerb::Drain => run_checked("node_drain", context, change_node(context, verb)).await,
+        NodeVerb::Remove => run_checked("node_remove", context, change_node(context, verb)).await,
+        NodeVerb::Rebalance => run_checked("node_rebalance", context, rebalance(context)).await,
     }
 }
 
@@ -94,39 +94,43 @@ async fn list(context: &Context<'_>) -> Result<Nodes, ApiError> {
     })
 }
 
-async fn order(context: &Context<'_>, verb: NodeVerb) -> Result<Success, ApiError> {
+async fn change_node(context: &Context<'_>, verb: NodeVerb) -> Result<Success, ApiError> {
     require_cluster(context)?;
-    let request: request::NodeOrder = context.read()?;
+    let request: request::NodeRequest = context.read()?;
     if request.node.is_empty() {
         return Err(ApiError::bad_request());
     }
-    let order = match (verb, request.force) {
-        (NodeVerb::Add, _) => NodeOrder::Add,
-        (NodeVerb::Remove, false) => NodeOrder::Remove,
-        (NodeVerb::Remove, true) => NodeOrder::RemoveDead {
+    let command = match (verb, request.force) {
+        (NodeVerb::Add, _) => NodeCommand::Add,
+        (NodeVerb::Remove, false) => NodeCommand::Remove,
+        (NodeVerb::Remove, true) => NodeCommand::RemoveDead {
             accept_loss: request.accept_loss,
         },
-        _ => NodeOrder::Drain,
+        _ => NodeCommand::Drain,
     };
-    let ordered = context.streams.controller().order(&request.node, order).await;
-    if ordered.is_ok() && verb == NodeVerb::Remove {
+    let result = context
+        .streams
+        .controller()
+        .execute_node_command(&request.node, command)
+        .await;
+    if result.is_ok() && verb == NodeVerb::Remove {
         context.jetstream.announce_removal(&request.node);
     }
-    match ordered {
+    match result {
         Ok(()) => Ok(Success::DONE),
-        Err(error @ (NodeError::Unknown(_) | NodeError::Gone(_))) => {
+        Err(error @ (NodeError::Unknown(_) | NodeError::Removed(_))) => {
             Err(ApiError::new(400, 10044, error.to_string()))
         }
-        Err(error) => Err(ApiError::of_node(error)),
+        Err(error) => Err(ApiError::from_node_error(error)),
     }
 }
 
-async fn even_out(context: &Context<'_>) -> Result<Evened, ApiError> {
+async fn rebalance(context: &Context<'_>) -> Result<RebalanceStep, ApiError> {
     require_cluster(context)?;
-    let evened = context.streams.controller().even_out().await?;
-    Ok(Evened {
-        moving: evened.moving,
-        began: evened.began,
+    let step = context.streams.controller().rebalance_step().await?;
+    Ok(RebalanceStep {
+        moving: step.moving,
+        began: step.started,
     })
 }
 
@@ -140,15 +144,23 @@ pub(super) async fn remove_server(context: &Context<'_>) -> Result<Success, ApiE
         true => request.peer,
         false => request.peer_id,
     };
-    let removed = context.streams.controller().order(&node, NodeOrder::Remove).await;
+    let removed = context
+        .streams
+        .controller()
+        .execute_node_command(&node, NodeCommand::Remove)
+        .await;
     let removed = match removed {
         Err(NodeError::Unreachable(_)) => {
-            let order = NodeOrder::RemoveDead { accept_loss: false };
-            context.streams.controller().order(&node, order).await
+            let command = NodeCommand::RemoveDead { accept_loss: false };
+            context
+                .streams
+                .controller()
+                .execute_node_command(&node, command)
+                .await
         }
         removed => removed,
     };
-    removed.map_err(ApiError::of_node)?;
+    removed.map_err(ApiError::from_node_error)?;
     context.jetstream.announce_removal(&node);
     Ok(Success::DONE)
 }
@@ -165,6 +177,6 @@ pub(super) async fn remove_peer(context: &Context<'_>, stream: &str) -> Result<S
         .streams
         .controller()
         .remove_peer(context.account, stream, &request.peer);
-    removed.await.map_err(ApiError::of_node)?;
+    removed.await.map_err(ApiError::from_node_error)?;
     Ok(Success::DONE)
 }

@@ -38,7 +38,7 @@ pub(super) async fn create(context: &Context<'_>, stream: &str) -> Result<Create
         ));
     }
     let pedantic = json.pedantic;
-    let config = checked(json)?.with_owner(context.request.owner.as_deref());
+    let config = validate_config(json)?.with_owner(context.request.owner.as_deref());
     let info = context
         .streams
         .create_stream(context.account, config, pedantic)
@@ -53,7 +53,7 @@ pub(super) async fn update(context: &Context<'_>, stream: &str) -> Result<Option
     let json: StreamConfig = context.read()?;
     check_name(stream, &json)?;
     let pedantic = json.pedantic;
-    let mut config = checked(json)?.with_owner(context.request.owner.as_deref());
+    let mut config = validate_config(json)?.with_owner(context.request.owner.as_deref());
     context.streams.keep_wanted_replicas(context.account, &mut config);
     let rewind = rewind_added(context.streams, context.account, &config);
     let info = context
@@ -72,8 +72,8 @@ pub(crate) fn check_name(stream: &str, json: &StreamConfig) -> Result<(), ApiErr
     }
 }
 
-pub(crate) fn checked(json: StreamConfig) -> Result<config::StreamConfig, ApiError> {
-    if json.prefers_a_leader() {
+pub(crate) fn validate_config(json: StreamConfig) -> Result<config::StreamConfig, ApiError> {
+    if json.has_preferred_leader() {
         return Err(ApiError::invalid_stream(
             "preferred server not permitted in placement",
         ));

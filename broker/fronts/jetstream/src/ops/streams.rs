@@ -103,8 +103,8 @@ pub(super) async fn info(context: &Context<'_>, stream: &str) -> Result<Info, Ap
     let mut info = context.jetstream.describe(context.account, info).await;
     info.domain = context.domain();
     info.cluster = Some(match info.cluster {
-        Some(cluster) => cluster.with_silences(&context.jetstream.silences()),
-        None => ClusterInfo::alone(&context.jetstream.front.server_name()),
+        Some(cluster) => cluster.with_idle_times(&context.jetstream.peer_idle_times()),
+        None => ClusterInfo::standalone(&context.jetstream.front.server_name()),
     });
     Ok(Info {
         paged,

@@ -24,11 +24,11 @@ const LITERAL: i8 = 3;
 const ALLOW: i8 = 3;
 
 /// Cluster operations that every user is authorized for.
-pub(crate) const OF_CLUSTER: i32 = 1 << DESCRIBE | 1 << DESCRIBE_CONFIGS | 1 << IDEMPOTENT_WRITE;
+pub(crate) const CLUSTER_OPERATIONS: i32 = 1 << DESCRIBE | 1 << DESCRIBE_CONFIGS | 1 << IDEMPOTENT_WRITE;
 
 /// Returns the authorized operations if the client requested them, and otherwise Kafka's "omitted" value.
-pub(crate) fn if_asked(is_asked: bool, operations: impl FnOnce() -> i32) -> i32 {
-    if is_asked { operations() } else { i32::MIN }
+pub(crate) fn if_requested(is_requested: bool, operations: impl FnOnce() -> i32) -> i32 {
+    if is_requested { operations() } else { i32::MIN }
 }
 
 impl Context<'_> {
@@ -58,12 +58,13 @@ impl Context<'_> {
             };
         };
         let principal = format!("User:{user}");
-        let fits = |wanted: &Option<String>, text: &str| wanted.as_ref().is_none_or(|wanted| wanted == text);
+        let matches_filter =
+            |wanted: &Option<String>, text: &str| wanted.as_ref().is_none_or(|wanted| wanted == text);
         let is_wanted = matches!(
             (filter.kind, filter.pattern, filter.permission),
             (ANY | TOPIC, ANY | MATCH | LITERAL, ANY | ALLOW)
-        ) && fits(&filter.principal, &principal)
-            && fits(&filter.host, "*");
+        ) && matches_filter(&filter.principal, &principal)
+            && matches_filter(&filter.host, "*");
         let resource = |topic: Topic| {
             let allowed = self.topic_operations(&topic);
             let is_shown = |operation: &i8| {
@@ -86,7 +87,7 @@ impl Context<'_> {
         let topics = self
             .topics()
             .into_iter()
-            .filter(|topic| is_wanted && fits(&filter.name, &topic.name));
+            .filter(|topic| is_wanted && matches_filter(&filter.name, &topic.name));
         DescribeAclsResponse {
             resources: topics
                 .map(resource)

@@ -13,8 +13,8 @@ use tokio::time::{Instant, timeout};
 use crate::connection::Context;
 
 /// How long peers' addresses are cached.
-const GOOD: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node as advertised to clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,37 +27,38 @@ pub(crate) struct Broker {
 
 /// Cache of the other nodes' advertised addresses.
 #[derive(Default)]
-pub(crate) struct Brokers(Mutex<Known>);
+pub(crate) struct Brokers(Mutex<BrokerCache>);
 
 #[derive(Default)]
-struct Known {
+struct BrokerCache {
     /// The last addresses reported by each node, including nodes that are currently unreachable.
-    said: BTreeMap<u64, Advertised>,
+    advertised: BTreeMap<u64, Advertised>,
     /// The time of the last refresh, and the peers that it queried.
-    asked: Option<(Instant, Vec<Reached>)>,
+    last_refresh: Option<(Instant, Vec<ReachablePeer>)>,
 }
 
 /// A reachable node's ID and cluster address.
-type Reached = (u64, Box<str>);
+type ReachablePeer = (u64, Box<str>);
 
-impl Known {
+impl BrokerCache {
     /// Returns the peers to advertise on `listener`, omitting those that do not have it. `nodes` is the cluster size.
-    fn told(&self, reached: &[Reached], nodes: usize, listener: usize) -> Vec<Broker> {
+    fn advertised_brokers(&self, reachable: &[ReachablePeer], nodes: usize, listener: usize) -> Vec<Broker> {
         // In a minority, this node may be the partitioned one. Clients forget unlisted brokers and would have no other to try,
         // so list them all.
-        let is_minority = 2 * (reached.len() + 1) <= nodes;
-        let is_told = |node: u64| is_minority || reached.iter().any(|(other, _)| *other == node);
-        let told = self.said.iter().filter(|(node, _)| is_told(**node));
-        told.filter_map(|(node, advertised)| {
-            let (host, port) = advertised.listeners[listener].clone()?;
-            Some(Broker {
-                id: id_of(*node),
-                host,
-                port,
-                rack: advertised.rack.clone(),
+        let is_minority = 2 * (reachable.len() + 1) <= nodes;
+        let is_listed = |node: u64| is_minority || reachable.iter().any(|(other, _)| *other == node);
+        let listed = self.advertised.iter().filter(|(node, _)| is_listed(**node));
+        listed
+            .filter_map(|(node, advertised)| {
+                let (host, port) = advertised.listeners[listener].clone()?;
+                Some(Broker {
+                    id: id_of(*node),
+                    host,
+                    port,
+                    rack: advertised.rack.clone(),
+                })
             })
-        })
-        .collect()
+            .collect()
     }
 }
 
@@ -82,36 +83,44 @@ impl Context<'_> {
 
 impl Brokers {
     async fn others(&self, streams: &Streams, listener: usize) -> Vec<Broker> {
-        let (reached, nodes) = (streams.others(), streams.node_ids());
-        let is_good = |(at, asked): &(Instant, Vec<Reached>)| at.elapsed() < GOOD && *asked == reached;
-        if !self.lock().asked.as_ref().is_some_and(is_good) {
-            let answers = join_all(reached.iter().map(|other| ask(streams, other))).await;
-            let mut known = self.lock();
-            for ((node, _), answer) in reached.iter().zip(answers) {
-                match answer {
-                    Ok(Some(broker)) => drop(known.said.insert(*node, broker)),
-                    Ok(None) => drop(known.said.remove(node)),
+        let (reachable, nodes) = (streams.connected_peers(), streams.node_ids());
+        let is_fresh =
+            |(at, queried): &(Instant, Vec<ReachablePeer>)| at.elapsed() < CACHE_TTL && *queried == reachable;
+        if !self.lock().last_refresh.as_ref().is_some_and(is_fresh) {
+            let responses = join_all(reachable.iter().map(|other| fetch_advertised(streams, other))).await;
+            let mut cache = self.lock();
+            for ((node, _), response) in reachable.iter().zip(responses) {
+                match response {
+                    Ok(Some(broker)) => drop(cache.advertised.insert(*node, broker)),
+                    Ok(None) => drop(cache.advertised.remove(node)),
                     // Keep the cached address of a node that is slow to respond.
                     Err(_) => {}
                 }
             }
-            known.said.retain(|node, _| nodes.contains(node));
-            known.asked = Some((Instant::now(), reached.clone()));
+            cache.advertised.retain(|node, _| nodes.contains(node));
+            cache.last_refresh = Some((Instant::now(), reachable.clone()));
         }
-        self.lock().told(&reached, nodes.len(), listener)
+        self.lock().advertised_brokers(&reachable, nodes.len(), listener)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, BrokerCache> {
         self.0.lock()
     }
 }
 
 /// Fetches a peer's advertised addresses; `None` if it does not serve Kafka.
-async fn ask(streams: &Streams, (node, address): &Reached) -> Result<Option<Advertised>, Error> {
-    let asked = timeout(PATIENCE, streams.ask_front(*node, calls::address())).await;
-    let answer = asked.map_err(|_| Error::OutcomeUnknown)??;
-    Ok(answer.map(|answer| {
-        let mut advertised = Advertised::decode(&answer);
+async fn fetch_advertised(
+    streams: &Streams,
+    (node, address): &ReachablePeer,
+) -> Result<Option<Advertised>, Error> {
+    let result = timeout(
+        REQUEST_TIMEOUT,
+        streams.call_frontend(*node, calls::address_request()),
+    )
+    .await;
+    let response = result.map_err(|_| Error::OutcomeUnknown)??;
+    Ok(response.map(|response| {
+        let mut advertised = Advertised::decode(&response);
         // A listener on all interfaces is advertised at the host by which this node reaches the other.
         let peer = address.rsplit_once(':').map_or(&**address, |(host, _)| host);
         for (host, _) in advertised.listeners.iter_mut().flatten() {

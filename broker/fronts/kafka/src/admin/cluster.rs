@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mainstem_streams::{Place, StreamRef};
+use mainstem_streams::{LeaderLocation, StreamRef};
 use mainstem_topics::Topic;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
@@ -15,23 +15,23 @@ use wire_kafka::messages::{
 
 use crate::admin::acls;
 use crate::admin::brokers::id_of;
-use crate::admin::topics::PLACED;
+use crate::admin::topics::MANUAL_ASSIGNMENT_UNSUPPORTED;
 use crate::connection::Context;
 
 impl Context<'_> {
     pub(crate) async fn describe_cluster(&self, request: DescribeClusterRequest) -> DescribeClusterResponse {
         let brokers = self.brokers().await.into_iter();
-        let brokers = brokers.map(|it| ClusterBroker {
-            node_id: it.id,
-            host: it.host,
-            port: it.port.into(),
-            rack: it.rack,
+        let brokers = brokers.map(|broker| ClusterBroker {
+            node_id: broker.id,
+            host: broker.host,
+            port: broker.port.into(),
+            rack: broker.rack,
         });
         DescribeClusterResponse {
             cluster_id: self.cluster_id(),
             controller_id: id_of(self.streams.node_id()),
             brokers: brokers.collect(),
-            operations: acls::if_asked(request.with_operations, || acls::OF_CLUSTER),
+            operations: acls::if_requested(request.with_operations, || acls::CLUSTER_OPERATIONS),
             ..DescribeClusterResponse::default()
         }
     }
@@ -41,12 +41,12 @@ impl Context<'_> {
     }
 
     /// Handles DescribeLogDirs with the sizes of this node's replicas, which all share one log.
-    pub(crate) fn describe_sizes(&self, request: &DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+    pub(crate) fn describe_log_dirs(&self, request: &DescribeLogDirsRequest) -> DescribeLogDirsResponse {
         let named: BTreeMap<_, _> = request
             .topics
             .iter()
             .flatten()
-            .map(|of| (&of.name, &of.partitions))
+            .map(|requested| (&requested.name, &requested.partitions))
             .collect();
         let sized = |topic: Topic| {
             let wanted: BTreeSet<i32> = match &request.topics {
@@ -55,7 +55,7 @@ impl Context<'_> {
             };
             let partitions = wanted.into_iter().filter_map(|partition| {
                 let stream = self.partition(Some(&topic), partition, Topic::may_see).ok()?;
-                let bytes = self.streams.ends(stream.account(), stream.name()).ok()?.bytes as i64;
+                let bytes = self.streams.bounds(stream.account(), stream.name()).ok()?.bytes as i64;
                 Some(SizedPartition {
                     partition,
                     bytes,
@@ -68,30 +68,30 @@ impl Context<'_> {
             })
         };
         let topics = self.topics().into_iter().filter_map(sized).collect();
-        let folders = vec![LogDir {
+        let log_dirs = vec![LogDir {
             error: ErrorCode::NONE,
             path: "log".to_owned(),
             topics,
         }];
         DescribeLogDirsResponse {
-            folders,
+            log_dirs,
             ..DescribeLogDirsResponse::default()
         }
     }
 
-    pub(crate) fn elect(&self, request: ElectLeadersRequest) -> ElectLeadersResponse {
-        let judge = |stream: StreamRef| match self.streams.place_of(&stream) {
-            Place::Nowhere => ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE,
-            Place::Here | Place::There(_) => ErrorCode::ELECTION_NOT_NEEDED,
+    pub(crate) fn elect_leaders(&self, request: ElectLeadersRequest) -> ElectLeadersResponse {
+        let check = |stream: StreamRef| match self.streams.leader_location(&stream) {
+            LeaderLocation::Unknown => ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE,
+            LeaderLocation::Local | LeaderLocation::Remote(_) => ErrorCode::ELECTION_NOT_NEEDED,
         };
-        let of_topic = |OffsetsTopic { name, partitions }| TopicOutcomes {
+        let topic_outcomes = |OffsetsTopic { name, partitions }| TopicOutcomes {
             partitions: partitions
                 .into_iter()
-                .map(|partition| self.outcome(&name, partition, judge))
+                .map(|partition| self.partition_outcome(&name, partition, check))
                 .collect(),
             name,
         };
-        let topics = request.topics.into_iter().flatten().map(of_topic).collect();
+        let topics = request.topics.into_iter().flatten().map(topic_outcomes).collect();
         ElectLeadersResponse {
             topics,
             ..ElectLeadersResponse::default()
@@ -99,13 +99,13 @@ impl Context<'_> {
     }
 
     /// Handles AlterPartitionReassignments. Only the current assignment is accepted.
-    pub(crate) fn reassign(
+    pub(crate) fn alter_reassignments(
         &self,
         request: AlterPartitionReassignmentsRequest,
     ) -> AlterPartitionReassignmentsResponse {
-        let one = |topic: &str, ReassignedPartition { partition, replicas }| {
-            self.outcome(topic, partition, |stream| {
-                let now: BTreeSet<i32> = self
+        let reassign_partition = |topic: &str, ReassignedPartition { partition, replicas }| {
+            self.partition_outcome(topic, partition, |stream| {
+                let current: BTreeSet<i32> = self
                     .streams
                     .replicas_of(&stream)
                     .0
@@ -114,34 +114,35 @@ impl Context<'_> {
                     .collect();
                 match replicas.map(BTreeSet::from_iter) {
                     None => ErrorCode::NO_REASSIGNMENT_IN_PROGRESS,
-                    Some(wanted) if wanted == now => ErrorCode::NONE,
+                    Some(wanted) if wanted == current => ErrorCode::NONE,
                     Some(_) => ErrorCode::INVALID_REPLICA_ASSIGNMENT,
                 }
             })
         };
-        let of_topic = |ReassignedTopic { name, partitions }| TopicOutcomes {
+        let topic_outcomes = |ReassignedTopic { name, partitions }| TopicOutcomes {
             partitions: partitions
                 .into_iter()
-                .map(|partition| one(&name, partition))
+                .map(|partition| reassign_partition(&name, partition))
                 .collect(),
             name,
         };
-        let topics = request.topics.into_iter().map(of_topic).collect();
+        let topics = request.topics.into_iter().map(topic_outcomes).collect();
         AlterPartitionReassignmentsResponse {
             topics,
             ..AlterPartitionReassignmentsResponse::default()
         }
     }
 
-    fn outcome(
+    fn partition_outcome(
         &self,
         topic: &str,
         partition: i32,
-        judge: impl FnOnce(StreamRef) -> ErrorCode,
+        check: impl FnOnce(StreamRef) -> ErrorCode,
     ) -> PartitionOutcome {
         let stream = self.partition(self.topic(topic).as_ref(), partition, Topic::may_see);
-        let error = stream.map_or_else(|error| error, judge);
-        let error_message = (error == ErrorCode::INVALID_REPLICA_ASSIGNMENT).then(|| PLACED.to_owned());
+        let error = stream.map_or_else(|error| error, check);
+        let error_message = (error == ErrorCode::INVALID_REPLICA_ASSIGNMENT)
+            .then(|| MANUAL_ASSIGNMENT_UNSUPPORTED.to_owned());
         PartitionOutcome {
             partition,
             error,

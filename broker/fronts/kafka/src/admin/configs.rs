@@ -10,7 +10,7 @@ use wire_kafka::messages::{
     IncrementalAlterConfigsRequest,
 };
 
-use crate::admin::topics::{MAX_DESCRIBED, too_many};
+use crate::admin::topics::{MAX_DESCRIBED, too_many_entries};
 use crate::connection::{Client, Context};
 
 /// Config resource types.
@@ -24,7 +24,7 @@ const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
 /// Handles IncrementalAlterConfigs, which changes individual settings.
-pub(crate) async fn alter(
+pub(crate) async fn alter_incrementally(
     context: &Context<'_>,
     request: IncrementalAlterConfigsRequest,
 ) -> AlterConfigsResponse {
@@ -32,13 +32,13 @@ pub(crate) async fn alter(
     for resource in request.resources {
         let topic = context.topic(&resource.name);
         let before = topic.map(|topic| topic.config).unwrap_or_default();
-        let of = (resource.kind, resource.name);
+        let target = (resource.kind, resource.name);
         let settings: Result<_, Refused> = resource
             .configs
             .into_iter()
-            .map(|config| altered(&before, config))
+            .map(|config| apply_operation(&before, config))
             .collect();
-        resources.push(result(context, of, settings, false, request.validate_only).await);
+        resources.push(alter_resource(context, target, settings, false, request.validate_only).await);
     }
     AlterConfigsResponse {
         throttle_ms: 0,
@@ -46,11 +46,14 @@ pub(crate) async fn alter(
     }
 }
 
-fn altered(before: &StreamConfig, config: AlteredConfig) -> Result<(String, Option<String>), Refused> {
+fn apply_operation(
+    before: &StreamConfig,
+    config: AlteredConfig,
+) -> Result<(String, Option<String>), Refused> {
     let values = config.value.as_deref().unwrap_or_default();
     match (
         config.operation,
-        settings::listed(before, &config.name, values, config.operation == APPEND),
+        settings::edit_list(before, &config.name, values, config.operation == APPEND),
     ) {
         (SET, _) => Ok((config.name, config.value)),
         (RESET, _) => Ok((config.name, None)),
@@ -63,13 +66,16 @@ fn altered(before: &StreamConfig, config: AlteredConfig) -> Result<(String, Opti
 }
 
 /// Handles AlterConfigs, which replaces all settings: omitted ones revert to their defaults.
-pub(crate) async fn set(context: &Context<'_>, request: AlterConfigsRequest) -> AlterConfigsResponse {
+pub(crate) async fn alter_configs(
+    context: &Context<'_>,
+    request: AlterConfigsRequest,
+) -> AlterConfigsResponse {
     let mut resources = Vec::with_capacity(request.resources.len());
     for resource in request.resources {
-        let of = (resource.kind, resource.name);
+        let target = (resource.kind, resource.name);
         let settings = resource.configs.into_iter();
         let settings = settings.map(|config| (config.name, config.value)).collect();
-        resources.push(result(context, of, Ok(settings), true, request.validate_only).await);
+        resources.push(alter_resource(context, target, Ok(settings), true, request.validate_only).await);
     }
     AlterConfigsResponse {
         throttle_ms: 0,
@@ -77,7 +83,7 @@ pub(crate) async fn set(context: &Context<'_>, request: AlterConfigsRequest) -> 
     }
 }
 
-async fn result(
+async fn alter_resource(
     context: &Context<'_>,
     (kind, name): (i8, String),
     settings: Result<Vec<(String, Option<String>)>, Refused>,
@@ -86,8 +92,8 @@ async fn result(
 ) -> AlteredResourceResult {
     let changed = match settings {
         Ok(_) if kind != TOPIC => {
-            let why = "broker settings can only be changed in the configuration file";
-            Err((ErrorCode::INVALID_REQUEST, why.to_owned()))
+            let reason = "broker settings can only be changed in the configuration file";
+            Err((ErrorCode::INVALID_REQUEST, reason.to_owned()))
         }
         Ok(settings) => {
             context
@@ -96,10 +102,10 @@ async fn result(
         }
         Err(refused) => Err(refused),
     };
-    let (error, why) = changed.err().unwrap_or_default();
+    let (error, reason) = changed.err().unwrap_or_default();
     AlteredResourceResult {
         error,
-        error_message: (!why.is_empty()).then_some(why),
+        error_message: (!reason.is_empty()).then_some(reason),
         kind,
         name,
     }
@@ -126,7 +132,7 @@ pub(crate) async fn describe_configs(
         }
         DescribedResource {
             error,
-            error_message: (index >= MAX_DESCRIBED).then(too_many),
+            error_message: (index >= MAX_DESCRIBED).then(too_many_entries),
             kind: resource.kind,
             name: resource.name.clone(),
             configs,
@@ -150,7 +156,7 @@ fn configs_of(context: &Context<'_>, resource: &ConfigResource) -> Result<Vec<De
             let topic = context.topic(&resource.name);
             let topic = topic.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
             match context.may_see(&topic) {
-                true => Ok(shown(client, &topic.config)),
+                true => Ok(describe_topic_configs(client, &topic.config)),
                 false => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
             }
         }
@@ -170,23 +176,26 @@ fn configs_of(context: &Context<'_>, resource: &ConfigResource) -> Result<Vec<De
             };
             let limit = |value: u64| if value == 0 { -1 } else { value as i64 };
             let mut configs = vec![
-                settings::of_broker("advertised.listeners", format!("{sasl}{layer}://{host}:{port}")),
-                settings::of_broker("default.replication.factor", streams.usual_replicas()),
-                settings::of_broker("transaction.max.timeout.ms", config.max_transaction_ms),
-                settings::of_broker("auto.create.topics.enable", config.auto_create),
-                settings::of_broker("log.retention.ms", limit(config.retention_ms)),
-                settings::of_broker("log.retention.bytes", limit(config.retention_bytes)),
-                settings::of_broker("group.min.session.timeout.ms", config.min_session_ms),
-                settings::of_broker("group.max.session.timeout.ms", config.max_session_ms),
-                settings::of_broker("num.partitions", config.partitions),
-                settings::of_broker("message.max.bytes", config.max_batch_bytes),
+                settings::describe_broker_setting(
+                    "advertised.listeners",
+                    format!("{sasl}{layer}://{host}:{port}"),
+                ),
+                settings::describe_broker_setting("default.replication.factor", streams.default_replicas()),
+                settings::describe_broker_setting("transaction.max.timeout.ms", config.max_transaction_ms),
+                settings::describe_broker_setting("auto.create.topics.enable", config.auto_create),
+                settings::describe_broker_setting("log.retention.ms", limit(config.retention_ms)),
+                settings::describe_broker_setting("log.retention.bytes", limit(config.retention_bytes)),
+                settings::describe_broker_setting("group.min.session.timeout.ms", config.min_session_ms),
+                settings::describe_broker_setting("group.max.session.timeout.ms", config.max_session_ms),
+                settings::describe_broker_setting("num.partitions", config.partitions),
+                settings::describe_broker_setting("message.max.bytes", config.max_batch_bytes),
             ];
             configs.extend(
                 client
                     .front
                     .rack
                     .iter()
-                    .map(|rack| settings::of_broker("broker.rack", rack)),
+                    .map(|rack| settings::describe_broker_setting("broker.rack", rack)),
             );
             Ok(configs)
         }
@@ -194,11 +203,11 @@ fn configs_of(context: &Context<'_>, resource: &ConfigResource) -> Result<Vec<De
     }
 }
 
-pub(crate) fn shown(client: &Client, config: &StreamConfig) -> Vec<DescribedConfig> {
-    settings::show(config, client.front.config.load().max_batch_bytes)
+pub(crate) fn describe_topic_configs(client: &Client, config: &StreamConfig) -> Vec<DescribedConfig> {
+    settings::describe(config, client.front.config.load().max_batch_bytes)
 }
 
-pub(crate) fn created(config: DescribedConfig) -> CreatedConfig {
+pub(crate) fn to_created_config(config: DescribedConfig) -> CreatedConfig {
     CreatedConfig {
         name: config.name,
         value: config.value,

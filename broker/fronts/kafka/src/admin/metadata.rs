@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mainstem_streams::{Place, StreamRef, Streams};
+use mainstem_streams::{LeaderLocation, StreamRef, Streams};
 use mainstem_topics::Topic;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
@@ -11,18 +11,18 @@ use wire_kafka::messages::{
     PagedPartition, PagedTopic,
 };
 
-use crate::admin::acls::{OF_CLUSTER, if_asked};
+use crate::admin::acls::{CLUSTER_OPERATIONS, if_requested};
 use crate::admin::brokers::{Broker, id_of};
 use crate::connection::Context;
 
 /// Maximum number of partitions in a DescribeTopicPartitions response.
-const PAGE: i32 = 2000;
+const MAX_PAGE_PARTITIONS: i32 = 2000;
 
 impl Context<'_> {
     pub(crate) async fn metadata(&self, request: MetadataRequest) -> MetadataResponse {
         let (streams, brokers) = (self.streams, self.brokers().await);
         let describe = |topic: &Topic| MetadataTopic {
-            operations: if_asked(request.with_topic_operations, || self.topic_operations(topic)),
+            operations: if_requested(request.with_topic_operations, || self.topic_operations(topic)),
             ..describe(self, topic, &brokers)
         };
         let wanted = request
@@ -38,7 +38,7 @@ impl Context<'_> {
                 continue;
             }
             let found = match &name {
-                Some(name) if id == [0; 16] => find(self, name, request.may_create).await,
+                Some(name) if id == [0; 16] => find_topic(self, name, request.may_create).await,
                 _ => self.topic_by_id(&id).ok_or(ErrorCode::UNKNOWN_TOPIC_ID),
             };
             topics.push(match found {
@@ -64,12 +64,12 @@ impl Context<'_> {
             // Any node can create and delete topics, so each reports itself as the controller.
             controller_id: id_of(streams.node_id()),
             topics,
-            cluster_operations: if_asked(request.with_cluster_operations, || OF_CLUSTER),
+            cluster_operations: if_requested(request.with_cluster_operations, || CLUSTER_OPERATIONS),
         }
     }
 
     /// Handles DescribeTopicPartitions: topic metadata sorted by name, one page at a time.
-    pub(crate) async fn page(
+    pub(crate) async fn describe_topic_partitions(
         &self,
         request: DescribeTopicPartitionsRequest,
     ) -> DescribeTopicPartitionsResponse {
@@ -77,14 +77,17 @@ impl Context<'_> {
         if names.is_empty() {
             names.extend(self.topics().into_iter().map(|topic| topic.name));
         }
-        let (from, mut room) = (request.from.unwrap_or_default(), request.most.clamp(1, PAGE));
+        let (from, mut remaining) = (
+            request.from.unwrap_or_default(),
+            request.partition_limit.clamp(1, MAX_PAGE_PARTITIONS),
+        );
         let brokers = self.brokers().await;
-        let mut answer = DescribeTopicPartitionsResponse::default();
+        let mut response = DescribeTopicPartitionsResponse::default();
         for name in names.split_off(&from.topic) {
-            let topic = match find(self, &name, false).await {
+            let topic = match find_topic(self, &name, false).await {
                 Ok(topic) => topic,
                 Err(error) => {
-                    answer.topics.push(PagedTopic {
+                    response.topics.push(PagedTopic {
                         error,
                         name: Some(name),
                         ..PagedTopic::default()
@@ -98,48 +101,48 @@ impl Context<'_> {
             } else {
                 0
             };
-            let end = count.min(first + room);
-            if room > 0 {
+            let end = count.min(first + remaining);
+            if remaining > 0 {
                 let mut all = describe(self, &topic, &brokers);
-                answer.topics.push(PagedTopic {
+                response.topics.push(PagedTopic {
                     name: all.name,
                     id: all.id,
                     partitions: all
                         .partitions
                         .drain(first as usize..end as usize)
-                        .map(paged)
+                        .map(to_paged_partition)
                         .collect(),
                     operations: self.topic_operations(&topic),
                     ..PagedTopic::default()
                 });
             }
-            room -= end - first;
+            remaining -= end - first;
             if end < count {
-                answer.next = Some(Box::new(Cursor {
+                response.next = Some(Box::new(Cursor {
                     topic: name,
                     partition: end,
                 }));
                 break;
             }
         }
-        answer
+        response
     }
 }
 
-fn paged(of: MetadataPartition) -> PagedPartition {
+fn to_paged_partition(metadata: MetadataPartition) -> PagedPartition {
     PagedPartition {
-        partition: of.partition,
-        leader_id: of.leader_id,
-        leader_epoch: of.leader_epoch,
-        replicas: of.replicas,
-        in_sync: of.in_sync,
-        offline: of.offline,
+        partition: metadata.partition,
+        leader_id: metadata.leader_id,
+        leader_epoch: metadata.leader_epoch,
+        replicas: metadata.replicas,
+        in_sync: metadata.in_sync,
+        offline: metadata.offline,
         ..PagedPartition::default()
     }
 }
 
 /// Looks up a topic, and creates it if it is missing and auto-creation is allowed.
-async fn find(context: &Context<'_>, name: &str, may_create: bool) -> Result<Topic, ErrorCode> {
+async fn find_topic(context: &Context<'_>, name: &str, may_create: bool) -> Result<Topic, ErrorCode> {
     let create = may_create && context.client.front.config.load().auto_create;
     context.open_topic(name, create).await.map_err(|(error, _)| error)
 }
@@ -147,9 +150,11 @@ async fn find(context: &Context<'_>, name: &str, may_create: bool) -> Result<Top
 fn describe(context: &Context<'_>, topic: &Topic, brokers: &[Broker]) -> MetadataTopic {
     let partitions = (0..topic.partitions as i32).map(|partition| {
         let stream = context.partition(Some(topic), partition, Topic::may_see).ok();
-        let mut placed = stream.map_or_else(unled, |stream| place(context.streams, &stream, brokers));
-        placed.partition = partition;
-        placed
+        let mut metadata = stream.map_or_else(leaderless, |stream| {
+            partition_metadata(context.streams, &stream, brokers)
+        });
+        metadata.partition = partition;
+        metadata
     });
     MetadataTopic {
         name: Some(topic.name.clone()),
@@ -160,7 +165,7 @@ fn describe(context: &Context<'_>, topic: &Topic, brokers: &[Broker]) -> Metadat
 }
 
 /// Metadata of a partition whose leader is unknown or not among the advertised brokers.
-fn unled() -> MetadataPartition {
+fn leaderless() -> MetadataPartition {
     MetadataPartition {
         error: ErrorCode::LEADER_NOT_AVAILABLE,
         leader_id: -1,
@@ -169,26 +174,26 @@ fn unled() -> MetadataPartition {
 }
 
 /// Returns a partition's leader and replicas. Reachable replicas are reported as in sync, the others as offline.
-fn place(streams: &Streams, stream: &StreamRef, brokers: &[Broker]) -> MetadataPartition {
-    let (place, epoch) = streams.place_and_epoch(stream);
-    let leader = match place {
-        Place::Here => Some(id_of(streams.node_id())),
-        Place::There(node) => Some(id_of(node)),
-        Place::Nowhere => None,
+fn partition_metadata(streams: &Streams, stream: &StreamRef, brokers: &[Broker]) -> MetadataPartition {
+    let (location, epoch) = streams.leader_and_epoch(stream);
+    let leader = match location {
+        LeaderLocation::Local => Some(id_of(streams.node_id())),
+        LeaderLocation::Remote(node) => Some(id_of(node)),
+        LeaderLocation::Unknown => None,
     };
     let leader = leader.filter(|leader| brokers.iter().any(|broker| broker.id == *leader));
-    let led = leader.map_or_else(unled, |leader_id| MetadataPartition {
+    let with_leader = leader.map_or_else(leaderless, |leader_id| MetadataPartition {
         leader_id,
         leader_epoch: epoch.and_then(|epoch| epoch.try_into().ok()).unwrap_or(-1),
         ..MetadataPartition::default()
     });
-    let (all, there) = streams.replicas_of(stream);
+    let (all, reachable) = streams.replicas_of(stream);
     let ids = |nodes: &[u64]| nodes.iter().copied().map(id_of).collect();
-    let away = all.iter().filter(|node| !there.contains(node));
+    let offline = all.iter().filter(|node| !reachable.contains(node));
     MetadataPartition {
         replicas: ids(&all),
-        in_sync: ids(&there),
-        offline: away.copied().map(id_of).collect(),
-        ..led
+        in_sync: ids(&reachable),
+        offline: offline.copied().map(id_of).collect(),
+        ..with_leader
     }
 }

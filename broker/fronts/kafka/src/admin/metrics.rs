@@ -15,9 +15,9 @@ use crate::front::Front;
 struct Metrics(Arc<Front>);
 
 /// Maximum number of (group, topic) pairs whose lag is exported. The largest lags are kept.
-const MAX_LAGS: usize = 1000;
+const MAX_LAG_SERIES: usize = 1000;
 /// Timeout for collecting lag from other nodes. When it expires, the other metrics are still exported.
-const PATIENCE: Duration = Duration::from_secs(2);
+const LAG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Registers the frontend's metrics.
 pub fn register(registry: &mut Registry, front: &Arc<Front>) {
@@ -88,11 +88,11 @@ impl MetricSource for Metrics {
             Family::gauge("mainstem_kafka_connections", "Open client connections.").with(&[], connections),
         );
         Box::pin(async move {
-            if let Some(store) = self.0.store() {
-                families.extend(coordinated(&store));
-                families.extend(routed(&store));
+            if let Some(topics) = self.0.topics() {
+                families.extend(coordinator_metrics(&topics));
+                families.extend(routing_metrics(&topics));
                 families.extend(
-                    tokio::time::timeout(PATIENCE, lags(&store))
+                    tokio::time::timeout(LAG_TIMEOUT, lag_metrics(&topics))
                         .await
                         .into_iter()
                         .flatten(),
@@ -103,8 +103,8 @@ impl MetricSource for Metrics {
     }
 }
 
-fn routed(store: &Topics) -> [Family; 4] {
-    let report = store.routes().report();
+fn routing_metrics(topics: &Topics) -> [Family; 4] {
+    let report = topics.routes().report();
     let skipped = Family::counter(
         "mainstem_kafka_skipped_records_total",
         "Records that mainstem.to left out, by reason.",
@@ -134,14 +134,14 @@ fn routed(store: &Topics) -> [Family; 4] {
     ]
 }
 
-fn coordinated(store: &Topics) -> [Family; 4] {
-    let groups = store.group_sizes();
+fn coordinator_metrics(topics: &Topics) -> [Family; 4] {
+    let groups = topics.group_sizes();
     let members = groups.iter().sum();
-    let open = store.open_transactions();
+    let open = topics.open_transactions();
     let oldest_s = open
         .iter()
         .min()
-        .map_or(0, |begun_ms| (store.now_ms() - begun_ms).max(0) as usize / 1000);
+        .map_or(0, |begun_ms| (topics.now_ms() - begun_ms).max(0) as usize / 1000);
     let gauges = [
         (
             "mainstem_kafka_groups",
@@ -167,22 +167,22 @@ fn coordinated(store: &Topics) -> [Family; 4] {
     gauges.map(|(name, help, value)| Family::gauge(name, help).with(&[], value as u64))
 }
 
-async fn lags(store: &Topics) -> [Family; 2] {
+async fn lag_metrics(topics: &Topics) -> [Family; 2] {
     let mut groups = Vec::new();
-    for account in store.streams().accounts() {
-        groups.extend(lag::of_account(store, &account, None).await.unwrap_or_default());
+    for account in topics.streams().accounts() {
+        groups.extend(lag::account_lag(topics, &account, None).await.unwrap_or_default());
     }
     let mut lags = Vec::new();
     for group in &groups {
-        for of_topic in group.partitions.chunk_by(|one, next| one.topic == next.topic) {
+        for partitions in group.partitions.chunk_by(|one, next| one.topic == next.topic) {
             let labels = [
                 ("account", &*group.account),
                 ("group", &group.group),
-                ("topic", &of_topic[0].topic),
+                ("topic", &partitions[0].topic),
             ];
-            let lag: Option<u64> = of_topic.iter().map(|partition| partition.lag).sum();
+            let lag: Option<u64> = partitions.iter().map(|partition| partition.lag).sum();
             // Clients can commit any offset, so an integer sum could overflow.
-            let committed: f64 = of_topic.iter().map(|partition| partition.offset as f64).sum();
+            let committed: f64 = partitions.iter().map(|partition| partition.offset as f64).sum();
             lags.extend(lag.map(|lag| (lag, labels, committed)));
         }
     }
@@ -195,7 +195,7 @@ async fn lags(store: &Topics) -> [Family; 2] {
         "mainstem_kafka_group_offset",
         "Sum of a group's committed offsets over the partitions of a topic.",
     );
-    for (lag, labels, committed) in lags.into_iter().take(MAX_LAGS) {
+    for (lag, labels, committed) in lags.into_iter().take(MAX_LAG_SERIES) {
         family.add(&labels, lag);
         offsets.add(&labels, committed);
     }

@@ -10,25 +10,25 @@ use wire_kafka::messages::{
     GrownTopicResult, NewTopic,
 };
 
-use crate::admin::configs::{created, shown};
+use crate::admin::configs::{describe_topic_configs, to_created_config};
 use crate::connection::Context;
 
 /// Maximum number of entries in a request whose results list all settings.
 pub(crate) const MAX_DESCRIBED: usize = 20_000;
-pub(crate) const PLACED: &str = "manual replica assignment is not supported";
+pub(crate) const MANUAL_ASSIGNMENT_UNSUPPORTED: &str = "manual replica assignment is not supported";
 
-pub(crate) fn too_many() -> String {
+pub(crate) fn too_many_entries() -> String {
     format!("the request has more than {MAX_DESCRIBED} entries")
 }
 
 pub(crate) async fn create(context: &Context<'_>, request: &CreateTopicsRequest) -> CreateTopicsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for wanted in &request.topics {
-        let made = match topics.len() < MAX_DESCRIBED {
+        let result = match topics.len() < MAX_DESCRIBED {
             true => create_one(context, wanted, request.validate_only).await,
-            false => Err((ErrorCode::POLICY_VIOLATION, too_many())),
+            false => Err((ErrorCode::POLICY_VIOLATION, too_many_entries())),
         };
-        topics.push(match made {
+        topics.push(match result {
             Ok((partitions, config)) => CreatedTopic {
                 name: wanted.name.clone(),
                 id: context
@@ -37,13 +37,18 @@ pub(crate) async fn create(context: &Context<'_>, request: &CreateTopicsRequest)
                     .unwrap_or_default(),
                 partitions: partitions as i32,
                 replicas: config.num_replicas as i16,
-                configs: Some(shown(context.client, &config).into_iter().map(created).collect()),
+                configs: Some(
+                    describe_topic_configs(context.client, &config)
+                        .into_iter()
+                        .map(to_created_config)
+                        .collect(),
+                ),
                 ..CreatedTopic::default()
             },
-            Err((error, why)) => CreatedTopic {
+            Err((error, reason)) => CreatedTopic {
                 name: wanted.name.clone(),
                 error,
-                error_message: (!why.is_empty()).then_some(why),
+                error_message: (!reason.is_empty()).then_some(reason),
                 configs: Some(Vec::new()),
                 ..CreatedTopic::default()
             },
@@ -60,8 +65,20 @@ async fn create_one(
     wanted: &NewTopic,
     validate_only: bool,
 ) -> Result<(u32, StreamConfig), Refused> {
-    if !are_everywhere(context, wanted.assignments.iter().map(|of| &of.brokers).collect()).await {
-        return Err((ErrorCode::INVALID_REPLICA_ASSIGNMENT, PLACED.to_owned()));
+    if !assigns_all_brokers(
+        context,
+        wanted
+            .assignments
+            .iter()
+            .map(|assignment| &assignment.brokers)
+            .collect(),
+    )
+    .await
+    {
+        return Err((
+            ErrorCode::INVALID_REPLICA_ASSIGNMENT,
+            MANUAL_ASSIGNMENT_UNSUPPORTED.to_owned(),
+        ));
     }
     let (partitions, replicas) = match wanted.assignments.first() {
         Some(first) => (wanted.assignments.len() as i32, first.brokers.len() as i16),
@@ -81,7 +98,7 @@ async fn create_one(
 }
 
 /// Whether every replica assignment lists all brokers, the only placement that can be guaranteed.
-async fn are_everywhere(context: &Context<'_>, wanted: Vec<&Vec<i32>>) -> bool {
+async fn assigns_all_brokers(context: &Context<'_>, wanted: Vec<&Vec<i32>>) -> bool {
     if wanted.is_empty() {
         return true;
     }
@@ -103,12 +120,12 @@ pub(crate) async fn delete(context: &Context<'_>, request: DeleteTopicsRequest) 
             Some(name) => context.delete_topic(name).await,
             None => Err((ErrorCode::UNKNOWN_TOPIC_ID, String::new())),
         };
-        let (error, why) = deleted.err().unwrap_or_default();
+        let (error, reason) = deleted.err().unwrap_or_default();
         topics.push(DeletedTopicResult {
             name,
             id,
             error,
-            error_message: (!why.is_empty()).then_some(why),
+            error_message: (!reason.is_empty()).then_some(reason),
         });
     }
     DeleteTopicsResponse {
@@ -124,11 +141,11 @@ pub(crate) async fn create_partitions(
     let mut topics = Vec::with_capacity(request.topics.len());
     for wanted in request.topics {
         let grown = grow(context, &wanted, request.validate_only).await;
-        let (error, why) = grown.err().unwrap_or_default();
+        let (error, reason) = grown.err().unwrap_or_default();
         topics.push(GrownTopicResult {
             name: wanted.name,
             error,
-            error_message: (!why.is_empty()).then_some(why),
+            error_message: (!reason.is_empty()).then_some(reason),
         });
     }
     CreatePartitionsResponse {
@@ -141,17 +158,20 @@ async fn grow(context: &Context<'_>, wanted: &GrownTopic, validate_only: bool) -
     let replicas = context
         .topic(&wanted.name)
         .map(|topic| topic.config.num_replicas.max(1));
-    let places: Vec<_> = wanted
+    let assignments: Vec<_> = wanted
         .assignments
         .iter()
         .flatten()
-        .map(|of| &of.brokers)
+        .map(|assignment| &assignment.brokers)
         .collect();
-    let is_other = places
+    let changes_replica_count = assignments
         .iter()
         .any(|brokers| replicas.is_some_and(|replicas| brokers.len() as i32 != replicas));
-    if is_other || !are_everywhere(context, places).await {
-        return Err((ErrorCode::INVALID_REPLICA_ASSIGNMENT, PLACED.to_owned()));
+    if changes_replica_count || !assigns_all_brokers(context, assignments).await {
+        return Err((
+            ErrorCode::INVALID_REPLICA_ASSIGNMENT,
+            MANUAL_ASSIGNMENT_UNSUPPORTED.to_owned(),
+        ));
     }
     context
         .grow_topic(&wanted.name, wanted.count, validate_only)

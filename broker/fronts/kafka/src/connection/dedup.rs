@@ -3,7 +3,7 @@
 use foldhash::{HashMap, HashSet};
 
 /// Keeps the first occurrence of each name.
-pub(crate) fn names(mut names: Vec<String>) -> Vec<String> {
+pub(crate) fn unique_names(mut names: Vec<String>) -> Vec<String> {
     let mut seen = HashSet::default();
     names.retain(|name| seen.insert(name.clone()));
     names

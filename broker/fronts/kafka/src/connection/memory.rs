@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use wire_kafka::{Api, Reader};
 
 use crate::admin::topics::MAX_DESCRIBED;
-use crate::error::Ended;
+use crate::error::CloseReason;
 
 /// Estimated memory of a list item and of its result.
 const ITEM_BYTES: usize = 256;
@@ -34,7 +34,7 @@ impl Memory {
     }
 
     /// Charges the request that `reader` has decoded, and returns the amount.
-    pub(super) fn admit_request(&self, api: &Api, reader: &Reader<'_>) -> Result<usize, Ended> {
+    pub(super) fn admit_request(&self, api: &Api, reader: &Reader<'_>) -> Result<usize, CloseReason> {
         let described = match *api {
             Api::CREATE_TOPICS | Api::DESCRIBE_CONFIGS => reader.items().min(MAX_DESCRIBED),
             _ => 0,
@@ -43,15 +43,15 @@ impl Memory {
         self.lock().request_bytes = bytes;
         (self.reserve(0) || bytes <= SMALL_BYTES)
             .then_some(bytes)
-            .ok_or(Ended::NoMemory)
+            .ok_or(CloseReason::NoMemory)
     }
 
     /// Charges a response in place of its request. Up to `reserved` bytes were admitted before it was built.
-    pub(super) fn admit_response(&self, bytes: usize, reserved: usize) -> Result<(), Ended> {
+    pub(super) fn admit_response(&self, bytes: usize, reserved: usize) -> Result<(), CloseReason> {
         let reserved = reserved + std::mem::take(&mut self.lock().request_bytes);
         (self.reserve(bytes) || bytes <= SMALL_BYTES + reserved)
             .then_some(())
-            .ok_or(Ended::NoMemory)
+            .ok_or(CloseReason::NoMemory)
     }
 
     /// Charges `bytes` in addition to the request, and returns whether the budget has capacity left.
@@ -67,7 +67,7 @@ impl Memory {
         state.charge.set(0);
     }
 
-    pub(super) async fn expired(&self) -> Ended {
+    pub(super) async fn expired(&self) -> CloseReason {
         poll_fn(|cx| poll_expired(&mut self.lock().charge, cx)).await
     }
 
@@ -77,7 +77,7 @@ impl Memory {
 }
 
 /// Ready when memory has been held for too long while the budget is exhausted.
-pub(super) fn poll_expired(charge: &mut Charge, cx: &mut Context<'_>) -> Poll<Ended> {
+pub(super) fn poll_expired(charge: &mut Charge, cx: &mut Context<'_>) -> Poll<CloseReason> {
     match charge.poll_ready(cx) {
         Poll::Ready(Err(exhausted)) => Poll::Ready(exhausted.into()),
         _ => Poll::Pending,

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use front_common::census::Registration;
+use front_common::connection_registry::Registration;
 use futures_util::future::{BoxFuture, join};
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -23,7 +23,7 @@ use mainstem_core::auth::Principal;
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::{Accepted, linger};
 use mainstem_topics::count;
-use mainstem_topics::records::{Rest, Sequences};
+use mainstem_topics::records::{ReadAhead, Sequences};
 use tokio::time::{Instant, sleep_until, timeout};
 use wire_kafka::messages::ProduceRequest;
 use wire_kafka::{Api, Reader, Request};
@@ -33,7 +33,7 @@ use self::dispatch::Reply;
 use self::memory::Memory;
 use self::sasl::Login;
 use self::socket::Socket;
-use crate::error::Ended;
+use crate::error::CloseReason;
 use crate::front::Front;
 use crate::listener::Listener;
 use crate::publish::produce;
@@ -58,13 +58,13 @@ pub(crate) struct Client {
 }
 
 /// An encoded Produce response, and the bytes charged for its request.
-type Produced = Result<(Vec<Bytes>, usize), Ended>;
+type ProduceResult = Result<(Vec<Bytes>, usize), CloseReason>;
 
 struct Connection {
     client: Client,
     login: Login,
     socket: Socket,
-    waiting: FuturesOrdered<BoxFuture<'static, Produced>>,
+    waiting: FuturesOrdered<BoxFuture<'static, ProduceResult>>,
     max_waiting: usize,
     waiting_bytes: usize,
     is_identified: bool,
@@ -88,8 +88,8 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
         sequences: Sequences::default(),
         memory: Memory::new(front.node.budget.charge()),
     };
-    let why = match Socket::new(accepted, front.node.budget.charge()) {
-        _ if max_connections > 0 && open >= max_connections => Ended::TooMany,
+    let reason = match Socket::new(accepted, front.node.budget.charge()) {
+        _ if max_connections > 0 && open >= max_connections => CloseReason::ConnectionLimit,
         Err(error) => error.into(),
         Ok(socket) => {
             let connection = Connection {
@@ -101,35 +101,35 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
                 is_identified: false,
                 max_waiting: MAX_WAITING,
             };
-            let (why, socket) = connection.run().await;
-            if !matches!(why, Ended::Closed | Ended::Broken(_))
-                && let Some((stream, place)) = socket.close()
+            let (reason, socket) = connection.run().await;
+            if !matches!(reason, CloseReason::Closed | CloseReason::Io(_))
+                && let Some((stream, permit)) = socket.close()
             {
-                linger(stream, place).await;
+                linger(stream, permit).await;
             }
-            why
+            reason
         }
     };
-    match why.is_trouble() {
-        true => tracing::error!("{peer} - kafka: {why}"),
-        false => tracing::debug!("{peer} - kafka: {why}"),
+    match reason.is_error() {
+        true => tracing::error!("{peer} - kafka: {reason}"),
+        false => tracing::debug!("{peer} - kafka: {reason}"),
     }
     front.counts.open.fetch_sub(1, Ordering::Relaxed);
 }
 
 impl Connection {
-    async fn run(mut self) -> (Ended, Socket) {
-        let login_until =
+    async fn run(mut self) -> (CloseReason, Socket) {
+        let login_deadline =
             Instant::now() + Duration::from_millis(self.client.front.config.load().connect_timeout_ms);
         loop {
-            if let Err(why) = self.step(login_until).await {
-                return (why, self.socket);
+            if let Err(reason) = self.step(login_deadline).await {
+                return (reason, self.socket);
             }
             self.client.memory.release();
         }
     }
 
-    async fn step(&mut self, login_until: Instant) -> Result<(), Ended> {
+    async fn step(&mut self, login_deadline: Instant) -> Result<(), CloseReason> {
         let config = &self.client.front.config;
         let idle = Duration::from_millis(config.load().idle_timeout_ms);
         let is_authenticated = self.login.principal().is_some();
@@ -138,26 +138,26 @@ impl Connection {
         } else {
             MAX_UNAUTHENTICATED_BYTES
         };
-        let has_room = self.waiting.len() < self.max_waiting && self.waiting_bytes < MAX_WAITING_BYTES;
+        let has_capacity = self.waiting.len() < self.max_waiting && self.waiting_bytes < MAX_WAITING_BYTES;
         tokio::select! {
             biased;
             rechecked = self.login.rechecked(&self.client) => rechecked,
-            () = self.client.registration.kicked() => Err(Ended::Kicked),
-            Some(first) = self.waiting.next(), if !self.waiting.is_empty() => self.acknowledge(first).await,
-            () = sleep_until(login_until), if !is_authenticated => Err(Ended::LoginTimeout),
-            frame = timeout(idle, self.socket.frame(max_bytes, self.waiting_bytes)), if has_room => {
-                self.handle(&frame.unwrap_or(Err(Ended::Idle))?).await
+            () = self.client.registration.kicked() => Err(CloseReason::Kicked),
+            Some(first) = self.waiting.next(), if !self.waiting.is_empty() => self.write_produce_responses(first).await,
+            () = sleep_until(login_deadline), if !is_authenticated => Err(CloseReason::LoginTimeout),
+            frame = timeout(idle, self.socket.read_frame(max_bytes, self.waiting_bytes)), if has_capacity => {
+                self.handle(&frame.unwrap_or(Err(CloseReason::Idle))?).await
             }
         }
     }
 
     /// Writes `first` together with all other completed Produce responses, so that one fsync results in one write.
-    async fn acknowledge(&mut self, first: Produced) -> Result<(), Ended> {
+    async fn write_produce_responses(&mut self, first: ProduceResult) -> Result<(), CloseReason> {
         let (mut responses, mut bytes) = first?;
         while let Some(Some(next)) = self.waiting.next().now_or_never() {
             let (response, more) = match next {
                 Ok(next) => next,
-                Err(why) => return self.write(responses).await.and(Err(why)),
+                Err(reason) => return self.write(responses).await.and(Err(reason)),
             };
             responses.extend(response);
             bytes += more;
@@ -166,7 +166,7 @@ impl Connection {
         self.write(responses).await
     }
 
-    async fn handle(&mut self, frame: &[u8]) -> Result<(), Ended> {
+    async fn handle(&mut self, frame: &[u8]) -> Result<(), CloseReason> {
         count(&self.client.front.counts.requests, 1);
         if self.login.expects_token() {
             let response = self.login.take_token(&self.client, frame).await?;
@@ -183,12 +183,12 @@ impl Connection {
         while request.key != Api::PRODUCE.key
             && let Some(first) = self.waiting.next().await
         {
-            self.acknowledge(first).await?;
+            self.write_produce_responses(first).await?;
         }
         if request.key == Api::API_VERSIONS.key {
-            return self.write(dispatch::versions(&request)).await;
+            return self.write(dispatch::api_versions(&request)).await;
         }
-        let (reply, body) = Reply::to(&request)?;
+        let (reply, body) = Reply::for_request(&request)?;
         match *reply.api {
             Api::PRODUCE => self.produce(&request, reply, body).await,
             Api::SASL_HANDSHAKE | Api::SASL_AUTHENTICATE => {
@@ -196,16 +196,16 @@ impl Connection {
                 self.identify(&request);
                 self.write(response).await?;
                 if self.login.has_failed() {
-                    Err(Ended::Refused)
+                    Err(CloseReason::Refused)
                 } else {
                     Ok(())
                 }
             }
             _ => {
-                let (response, rest) = self.respond(&request, reply, body).await?;
-                match rest.zip(self.client.front.store()) {
-                    Some((rest, store)) => {
-                        Box::pin(join(rest.read_ahead(store.streams()), self.write(response)))
+                let (response, remainder) = self.respond(&request, reply, body).await?;
+                match remainder.zip(self.client.front.topics()) {
+                    Some((remainder, topics)) => {
+                        Box::pin(join(remainder.read_ahead(topics.streams()), self.write(response)))
                             .await
                             .1
                     }
@@ -221,21 +221,21 @@ impl Connection {
         request: &Request<'_>,
         reply: Reply,
         body: Reader<'_>,
-    ) -> Result<(Vec<Bytes>, Option<Rest>), Ended> {
+    ) -> Result<(Vec<Bytes>, Option<ReadAhead>), CloseReason> {
         let received = Instant::now();
-        let store = self.client.front.store().ok_or(Ended::NoStreams)?;
+        let topics = self.client.front.topics().ok_or(CloseReason::NoStreams)?;
         loop {
             let principal = self.principal(reply)?;
-            let context = Context::new(&self.client, &store, &principal, request);
+            let context = Context::new(&self.client, &topics, &principal, request);
             let mut response = pin!(context.respond(reply, body, received));
             loop {
                 tokio::select! {
                     biased;
                     rechecked = self.login.rechecked(&self.client) => rechecked?,
-                    () = self.client.registration.kicked() => return Err(Ended::Kicked),
+                    () = self.client.registration.kicked() => return Err(CloseReason::Kicked),
                     response = &mut response => return response,
-                    why = self.client.memory.expired() => return Err(why),
-                    why = self.socket.expired() => return Err(why),
+                    reason = self.client.memory.expired() => return Err(reason),
+                    reason = self.socket.expired() => return Err(reason),
                 }
                 if *reply.api == Api::FETCH {
                     break;
@@ -249,12 +249,16 @@ impl Connection {
         request: &Request<'_>,
         reply: Reply,
         mut body: Reader<'_>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), CloseReason> {
         let principal = self.principal(reply)?;
-        let store = self.client.front.store().ok_or(Ended::NoStreams)?;
+        let topics = self.client.front.topics().ok_or(CloseReason::NoStreams)?;
         let (length, produce) = (body.rest().len(), ProduceRequest::read(&mut body)?);
         let bytes = length + self.client.memory.admit_request(reply.api, &body)?;
-        let pending = produce::send(&Context::new(&self.client, &store, &principal, request), &produce).await;
+        let pending = produce::send(
+            &Context::new(&self.client, &topics, &principal, request),
+            &produce,
+        )
+        .await;
         let wants_response = produce.acks != 0;
         self.max_waiting = if wants_response {
             MAX_WAITING
@@ -272,7 +276,7 @@ impl Connection {
             // Closing is the only way to make this producer refresh its metadata.
             let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
             match partitions.find(|partition| !partition.error.is_none()) {
-                Some(failed) => Err(Ended::ProduceFailed(failed.error.0)),
+                Some(failed) => Err(CloseReason::ProduceFailed(failed.error.0)),
                 None => Ok((Vec::new(), bytes)),
             }
         }));
@@ -290,15 +294,15 @@ impl Connection {
     }
 
     /// Returns the client's principal, after applying any pending reload.
-    fn principal(&mut self, reply: Reply) -> Result<Principal, Ended> {
+    fn principal(&mut self, reply: Reply) -> Result<Principal, CloseReason> {
         self.login.refresh(&self.client)?;
         self.login
             .principal()
             .cloned()
-            .ok_or(Ended::NoLogin(reply.api.name))
+            .ok_or(CloseReason::Unauthenticated(reply.api.name))
     }
 
-    async fn write(&mut self, response: Vec<Bytes>) -> Result<(), Ended> {
+    async fn write(&mut self, response: Vec<Bytes>) -> Result<(), CloseReason> {
         let deadline = Duration::from_millis(self.client.front.config.load().write_deadline_ms);
         let bytes: usize = response.iter().map(Bytes::len).sum();
         self.client
@@ -309,9 +313,9 @@ impl Connection {
             tokio::select! {
                 biased;
                 written = &mut written => return written,
-                why = self.client.memory.expired() => return Err(why),
+                reason = self.client.memory.expired() => return Err(reason),
                 rechecked = self.login.rechecked(&self.client) => rechecked?,
-                () = self.client.registration.kicked() => return Err(Ended::Kicked),
+                () = self.client.registration.kicked() => return Err(CloseReason::Kicked),
             }
         }
     }

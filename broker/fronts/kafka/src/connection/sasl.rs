@@ -13,7 +13,7 @@ use wire_kafka::{Api, ErrorCode, Reader, Value as _};
 
 use super::{Client, Reply};
 use crate::config::KafkaConfig;
-use crate::error::Ended;
+use crate::error::CloseReason;
 
 /// The name of this protocol in `allowed_connection_types`.
 const CONNECTION_TYPE: &str = "KAFKA";
@@ -22,7 +22,7 @@ const BEARER: &str = "OAUTHBEARER";
 
 pub(super) struct Login {
     connected: Option<Connected>,
-    step: Step,
+    step: SaslStep,
     /// After SaslHandshake v0, SASL messages are sent without a request header.
     expects_token: bool,
     reloads: watch::Receiver<()>,
@@ -30,7 +30,7 @@ pub(super) struct Login {
 }
 
 /// The SASL message that is expected next.
-enum Step {
+enum SaslStep {
     None,
     Plain,
     Bearer,
@@ -59,7 +59,7 @@ impl Login {
         let principal = client.endpoint(&front.config.load()).implicit(&front.access);
         Self {
             connected: principal.and_then(|principal| principal.connect().ok()),
-            step: Step::None,
+            step: SaslStep::None,
             expects_token: false,
             reloads,
             stopping,
@@ -75,11 +75,11 @@ impl Login {
     }
 
     pub(super) fn has_failed(&self) -> bool {
-        matches!(self.step, Step::Failed)
+        matches!(self.step, SaslStep::Failed)
     }
 
     /// Waits for a reload or a shutdown, and applies it. Cancel safe.
-    pub(super) async fn rechecked(&mut self, client: &Client) -> Result<(), Ended> {
+    pub(super) async fn rechecked(&mut self, client: &Client) -> Result<(), CloseReason> {
         // `client` keeps both senders alive.
         tokio::select! {
             _ = self.reloads.changed() => {}
@@ -89,17 +89,17 @@ impl Login {
     }
 
     /// Applies a reload of the users, if there was one.
-    pub(super) fn refresh(&mut self, client: &Client) -> Result<(), Ended> {
+    pub(super) fn refresh(&mut self, client: &Client) -> Result<(), CloseReason> {
         match self.reloads.has_changed() {
             Ok(false) => Ok(()),
             _ => self.recheck(client),
         }
     }
 
-    fn recheck(&mut self, client: &Client) -> Result<(), Ended> {
+    fn recheck(&mut self, client: &Client) -> Result<(), CloseReason> {
         self.reloads.mark_unchanged();
         if *self.stopping.borrow_and_update() {
-            return Err(Ended::Stopping);
+            return Err(CloseReason::Stopping);
         }
         if let Some(connected) = &mut self.connected {
             client
@@ -115,7 +115,7 @@ impl Login {
         client: &Client,
         reply: Reply,
         mut body: Reader<'_>,
-    ) -> Result<Vec<Bytes>, Ended> {
+    ) -> Result<Vec<Bytes>, CloseReason> {
         if *reply.api == Api::SASL_HANDSHAKE {
             let response = self.handshake(client, &SaslHandshakeRequest::read(&mut body)?.mechanism);
             self.expects_token = response.error.is_none() && body.version == 0;
@@ -129,12 +129,16 @@ impl Login {
     }
 
     /// Handles a SASL message without a header. A failure can only be reported by disconnecting.
-    pub(super) async fn take_token(&mut self, client: &Client, token: &[u8]) -> Result<Vec<Bytes>, Ended> {
+    pub(super) async fn take_token(
+        &mut self,
+        client: &Client,
+        token: &[u8],
+    ) -> Result<Vec<Bytes>, CloseReason> {
         let response = self.authenticate(client, token).await?;
         if !response.error.is_none() {
-            return Err(Ended::Refused);
+            return Err(CloseReason::Refused);
         }
-        self.expects_token = !matches!(self.step, Step::None);
+        self.expects_token = !matches!(self.step, SaslStep::None);
         let length = (response.message.len() as i32).to_be_bytes();
         Ok(vec![Bytes::copy_from_slice(&length), response.message])
     }
@@ -148,11 +152,11 @@ impl Login {
             .chain((!users.has_users()).then_some(BEARER));
         let mechanisms: Vec<String> = names.map(str::to_owned).collect();
         let is_known = mechanisms.iter().any(|known| known == mechanism);
-        self.step = match Scram::of(mechanism) {
-            _ if !is_known => Step::None,
-            Some(scram) => Step::Scram(scram),
-            None if mechanism == BEARER => Step::Bearer,
-            None => Step::Plain,
+        self.step = match Scram::from_name(mechanism) {
+            _ if !is_known => SaslStep::None,
+            Some(scram) => SaslStep::Scram(scram),
+            None if mechanism == BEARER => SaslStep::Bearer,
+            None => SaslStep::Plain,
         };
         let error = if is_known {
             ErrorCode::NONE
@@ -166,29 +170,31 @@ impl Login {
         &mut self,
         client: &Client,
         message: &[u8],
-    ) -> Result<SaslAuthenticateResponse, Ended> {
+    ) -> Result<SaslAuthenticateResponse, CloseReason> {
         let (access, label) = (&client.front.access, format!("{} - kafka", client.peer));
         let accepted = |message: String| SaslAuthenticateResponse {
             message: message.into(),
             ..SaslAuthenticateResponse::default()
         };
-        let failed = |error, why: &str| SaslAuthenticateResponse {
+        let failed = |error, reason: &str| SaslAuthenticateResponse {
             error,
-            error_message: Some(why.to_owned()),
+            error_message: Some(reason.to_owned()),
             ..SaslAuthenticateResponse::default()
         };
-        let outcome = match std::mem::replace(&mut self.step, Step::Failed) {
-            Step::Plain => verify(client, &label, plain(message)).await,
-            Step::Bearer => verify(client, &label, bearer(message)).await,
-            Step::Scram(mechanism) => match access.begin_scram(&label, mechanism, message, CONNECTION_TYPE) {
-                Ok((proof, challenge)) => {
-                    self.step = Step::Proof(Box::new(proof));
-                    return Ok(accepted(challenge));
+        let outcome = match std::mem::replace(&mut self.step, SaslStep::Failed) {
+            SaslStep::Plain => verify(client, &label, parse_plain(message)).await,
+            SaslStep::Bearer => verify(client, &label, parse_bearer(message)).await,
+            SaslStep::Scram(mechanism) => {
+                match access.begin_scram(&label, mechanism, message, CONNECTION_TYPE) {
+                    Ok((proof, challenge)) => {
+                        self.step = SaslStep::Proof(Box::new(proof));
+                        return Ok(accepted(challenge));
+                    }
+                    Err(error) => Err(error),
                 }
-                Err(error) => Err(error),
-            },
-            Step::Proof(proof) => access.finish_scram(&label, *proof, message).wait().await,
-            Step::None | Step::Failed => {
+            }
+            SaslStep::Proof(proof) => access.finish_scram(&label, *proof, message).wait().await,
+            SaslStep::None | SaslStep::Failed => {
                 return Ok(failed(
                     ErrorCode::ILLEGAL_SASL_STATE,
                     "SaslHandshake is required before authentication",
@@ -205,7 +211,7 @@ impl Login {
         tracing::debug!("{label}: connected as {:?}", principal.user().unwrap_or_default());
         // Frees the previous login's connection slot first.
         self.connected = None;
-        (self.connected, self.step) = (Some(principal.connect()?), Step::None);
+        (self.connected, self.step) = (Some(principal.connect()?), SaslStep::None);
         Ok(accepted(message))
     }
 }
@@ -213,26 +219,27 @@ impl Login {
 async fn verify(
     client: &Client,
     label: &str,
-    shown: Option<Credentials<'_>>,
+    credentials: Option<Credentials<'_>>,
 ) -> Result<(Principal, String), AuthError> {
-    let Some(shown) = shown else {
+    let Some(credentials) = credentials else {
         tracing::error!("{label} - authentication error - malformed SASL message");
         return Err(AuthError::Credentials);
     };
-    let login = client
-        .endpoint(&client.front.config.load())
-        .authenticate(&client.front.access, label, shown);
+    let login =
+        client
+            .endpoint(&client.front.config.load())
+            .authenticate(&client.front.access, label, credentials);
     Ok((login.wait().await?, String::new()))
 }
 
 /// Parses a PLAIN message: `[authorization ID] NUL user NUL password`.
-fn plain(message: &[u8]) -> Option<Credentials<'_>> {
+fn parse_plain(message: &[u8]) -> Option<Credentials<'_>> {
     let mut parts = std::str::from_utf8(message).ok()?.split('\0').skip(1);
     Some(Credentials::password(parts.next()?, parts.next()?))
 }
 
 /// Parses an OAUTHBEARER message (RFC 7628): fields separated by byte 0x01, one of which is `auth=Bearer TOKEN`.
-fn bearer(message: &[u8]) -> Option<Credentials<'_>> {
+fn parse_bearer(message: &[u8]) -> Option<Credentials<'_>> {
     let mut fields = std::str::from_utf8(message).ok()?.split('\x01');
     let (scheme, token) = fields
         .find_map(|field| field.strip_prefix("auth="))?

@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use mainstem_core::budget::Charge;
-use mainstem_net::{Accepted, Decoded, Place, Transport};
+use mainstem_net::{Accepted, Decoded, SocketPermit, Transport};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use wire_kafka::{Api, FRAME_LENGTH_BYTES, frame_bytes};
 
 use super::memory::poll_expired;
-use crate::error::Ended;
+use crate::error::CloseReason;
 
 /// Minimum and maximum buffer space reserved for one read. The buffer for a large frame grows only as its bytes arrive.
 const READ_BYTES: usize = 16 << 10;
-const AHEAD_BYTES: usize = 1 << 20;
+const MAX_RESERVE_BYTES: usize = 1 << 20;
 /// Maximum size of a request other than Produce.
 const MAX_CONTROL_BYTES: usize = 8 << 20;
 /// Buffer size retained by an idle connection, and by a connection with Produce requests in flight.
@@ -45,9 +45,9 @@ impl Socket {
     /// # Errors
     /// The socket cannot be registered with the runtime.
     pub(crate) fn new(accepted: Accepted<()>, charge: Charge) -> io::Result<Self> {
-        let transport = Transport::new(accepted.stream, accepted.layers, accepted.place)?;
+        let transport = Transport::new(accepted.stream, accepted.layers, accepted.permit)?;
         Ok(Self {
-            scratch: match transport.is_wrapped() {
+            scratch: match transport.is_layered() {
                 true => vec![0; READ_BYTES],
                 false => Vec::new(),
             },
@@ -65,7 +65,7 @@ impl Socket {
     ///
     /// # Errors
     /// The client disconnected, or the frame exceeds `max_bytes`.
-    pub(crate) async fn frame(&mut self, max_bytes: usize, held: usize) -> Result<Bytes, Ended> {
+    pub(crate) async fn read_frame(&mut self, max_bytes: usize, held: usize) -> Result<Bytes, CloseReason> {
         let kept = if held > 0 {
             KEPT_BUSY_BYTES
         } else {
@@ -87,12 +87,12 @@ impl Socket {
                     _ => max_bytes,
                 };
                 if length > max_bytes {
-                    return Err(Ended::TooLong { length, max_bytes });
+                    return Err(CloseReason::TooLong { length, max_bytes });
                 }
-                let whole = FRAME_LENGTH_BYTES + length;
-                match whole.saturating_sub(self.buffered()) {
-                    0 => return Ok(self.take(whole)),
-                    missing => self.make_room(whole, missing),
+                let frame_len = FRAME_LENGTH_BYTES + length;
+                match frame_len.saturating_sub(self.buffered()) {
+                    0 => return Ok(self.take_frame(frame_len)),
+                    missing => self.reserve_input(frame_len, missing),
                 }
             } else {
                 self.input.reserve(READ_BYTES);
@@ -105,11 +105,11 @@ impl Socket {
         self.input.len() + self.parts.iter().map(BytesMut::len).sum::<usize>()
     }
 
-    fn make_room(&mut self, whole: usize, missing: usize) {
-        if whole > KEPT_BUSY_BYTES && self.input.len() + KEPT_IDLE_BYTES >= AHEAD_BYTES {
+    fn reserve_input(&mut self, frame_len: usize, missing: usize) {
+        if frame_len > KEPT_BUSY_BYTES && self.input.len() + KEPT_IDLE_BYTES >= MAX_RESERVE_BYTES {
             self.parts.push(std::mem::replace(
                 &mut self.input,
-                BytesMut::with_capacity(AHEAD_BYTES),
+                BytesMut::with_capacity(MAX_RESERVE_BYTES),
             ));
         } else {
             // Grow in proportion to the bytes received, so that a length prefix alone cannot cause a large allocation.
@@ -119,14 +119,16 @@ impl Socket {
                 0
             };
             self.input
-                .reserve(missing.min(ahead.clamp(READ_BYTES, AHEAD_BYTES)));
+                .reserve(missing.min(ahead.clamp(READ_BYTES, MAX_RESERVE_BYTES)));
         }
     }
 
     /// Removes a complete frame of `frame_len` bytes from the buffer, and returns it without its length prefix.
-    fn take(&mut self, whole: usize) -> Bytes {
-        self.peak_bytes = self.peak_bytes.max(whole);
-        let end = self.input.split_to(whole + self.input.len() - self.buffered());
+    fn take_frame(&mut self, frame_len: usize) -> Bytes {
+        self.peak_bytes = self.peak_bytes.max(frame_len);
+        let end = self
+            .input
+            .split_to(frame_len + self.input.len() - self.buffered());
         let mut frame = if self.parts.is_empty() {
             end.freeze()
         } else {
@@ -142,18 +144,18 @@ impl Socket {
         self.charge.set(self.buffered() + held);
     }
 
-    pub(crate) async fn expired(&mut self) -> Ended {
+    pub(crate) async fn expired(&mut self) -> CloseReason {
         poll_fn(|cx| poll_expired(&mut self.charge, cx)).await
     }
 
-    async fn read(&mut self) -> Result<(), Ended> {
-        let closed = match self.transport.is_wrapped() {
+    async fn read(&mut self) -> Result<(), CloseReason> {
+        let closed = match self.transport.is_layered() {
             false => {
                 let read = poll_fn(|cx| {
                     ready!(self.charge.poll_ready(cx))?;
                     self.transport
                         .poll_read_buf(cx, &mut self.input)
-                        .map_err(Ended::from)
+                        .map_err(CloseReason::from)
                 });
                 read.await? == 0
             }
@@ -161,8 +163,8 @@ impl Socket {
                 let read = poll_fn(|cx| {
                     ready!(self.charge.poll_ready(cx))?;
                     self.transport
-                        .poll_read_wrapped(cx, &mut self.scratch, &mut self.plain)
-                        .map_err(Ended::from)
+                        .poll_read_layered(cx, &mut self.scratch, &mut self.plain)
+                        .map_err(CloseReason::from)
                 });
                 let decoded = read.await?;
                 self.input.extend_from_slice(&self.plain);
@@ -175,7 +177,7 @@ impl Socket {
             }
         };
         match closed {
-            true => Err(Ended::Closed),
+            true => Err(CloseReason::Closed),
             false => Ok(()),
         }
     }
@@ -184,7 +186,11 @@ impl Socket {
     ///
     /// # Errors
     /// The client disconnected or is not reading.
-    pub(crate) async fn write(&mut self, pieces: Vec<Bytes>, patience: Duration) -> Result<(), Ended> {
+    pub(crate) async fn write(
+        &mut self,
+        pieces: Vec<Bytes>,
+        write_timeout: Duration,
+    ) -> Result<(), CloseReason> {
         let mut pieces = VecDeque::from(pieces);
         loop {
             while pieces.front().is_some_and(Bytes::is_empty) {
@@ -206,10 +212,12 @@ impl Socket {
                 Ok(count) => advance(&mut pieces, count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     let writable = poll_fn(|cx| match poll_expired(&mut self.charge, cx) {
-                        Poll::Ready(why) => Poll::Ready(Err(why)),
-                        Poll::Pending => self.transport.poll_writable(cx).map_err(Ended::from),
+                        Poll::Ready(reason) => Poll::Ready(Err(reason)),
+                        Poll::Pending => self.transport.poll_writable(cx).map_err(CloseReason::from),
                     });
-                    timeout(patience, writable).await.map_err(|_| Ended::Slow)??;
+                    timeout(write_timeout, writable)
+                        .await
+                        .map_err(|_| CloseReason::WriteTimeout)??;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -217,7 +225,7 @@ impl Socket {
     }
 
     /// Closes the transport. Pass the returned socket to [`linger`](mainstem_net::linger) if the client may still be sending.
-    pub(crate) fn close(mut self) -> Option<(TcpStream, Option<Place>)> {
+    pub(crate) fn close(mut self) -> Option<(TcpStream, Option<SocketPermit>)> {
         self.transport.close(0, "")
     }
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use mainstem_streams::{Growth, StreamRef};
+use mainstem_streams::{GrowthWatch, StreamRef};
 use mainstem_topics::count;
-use mainstem_topics::records::{Fetch, Isolation, Rest};
+use mainstem_topics::records::{Fetch, Isolation, ReadAhead};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use wire_kafka::messages::{FetchRequest, FetchedPartition, FetchedTopic};
 
@@ -30,23 +30,23 @@ pub(crate) async fn respond(
     context: &Context<'_>,
     mut request: FetchRequest,
     received: Instant,
-) -> (Vec<FetchedTopic>, Option<Rest>) {
+) -> (Vec<FetchedTopic>, Option<ReadAhead>) {
     dedup::partitions(
         request
             .topics
             .iter_mut()
             .map(|topic| (&topic.name, &mut topic.partitions)),
-        |of| of.partition,
+        |entry| entry.partition,
     );
     let client = context.client;
-    let until = received + Duration::from_millis(request.max_wait_ms.clamp(0, MAX_WAIT_MS) as u64);
+    let deadline = received + Duration::from_millis(request.max_wait_ms.clamp(0, MAX_WAIT_MS) as u64);
     let max_bytes = client
         .front
         .config
         .load()
         .max_fetch_bytes
         .min(request.max_bytes.max(0) as usize);
-    let mut growths: Vec<Growth> = Vec::new();
+    let mut watches: Vec<GrowthWatch> = Vec::new();
     loop {
         // The first batch can exceed a small `max_bytes`.
         let reserved = [max_bytes.max(REDUCED_BYTES), REDUCED_BYTES]
@@ -60,67 +60,70 @@ pub(crate) async fn respond(
         let has_error = topics
             .iter()
             .flat_map(|topic| &topic.partitions)
-            .any(|of| !of.error.is_none());
+            .any(|entry| !entry.error.is_none());
         let is_full = fetch.bytes > 0 && (fetch.is_full || fetch.bytes >= max_bytes);
         if fetch.bytes as i64 >= i64::from(request.min_bytes)
             || is_full
             || has_error
-            || Instant::now() >= until
+            || Instant::now() >= deadline
         {
             count(&client.front.counts.bytes_out, fetch.bytes as u64);
             for (topic, records) in &fetch.consumed {
                 context.principal().account().topics.consumed(topic, *records);
                 client.registration.count(|traffic| traffic.out_msgs += records);
             }
-            return (topics, fetch.rest);
+            return (topics, fetch.read_ahead);
         }
         drop(topics);
         client.memory.reserve(0);
         if reserved.is_none() {
-            sleep_until(until.min(Instant::now() + BACKOFF)).await;
+            sleep_until(deadline.min(Instant::now() + BACKOFF)).await;
         } else if fetch.ends.is_empty() {
-            sleep_until(until).await;
-        } else if growths.is_empty() {
-            let follow = |(stream, _): &(StreamRef, u64)| {
-                context.streams.growth(context.account(), stream.name()).ok()
+            sleep_until(deadline).await;
+        } else if watches.is_empty() {
+            let watch_stream = |(stream, _): &(StreamRef, u64)| {
+                context
+                    .streams
+                    .watch_growth(context.account(), stream.name())
+                    .ok()
             };
-            growths = fetch.ends.iter().filter_map(follow).collect();
-            if growths.len() < fetch.ends.len() {
+            watches = fetch.ends.iter().filter_map(watch_stream).collect();
+            if watches.len() < fetch.ends.len() {
                 // A partition was deleted or moved in the meantime. The next read reports it.
-                growths.clear();
+                watches.clear();
             }
             // Read again without waiting, to catch records that arrived before the watches were set up.
         } else {
-            let grown = growths.iter_mut().zip(&fetch.ends);
-            let grown = grown.map(|(growth, (_, end))| Box::pin(growth.reaches(end + 1)));
+            let grown = watches.iter_mut().zip(&fetch.ends);
+            let grown = grown.map(|(watch, (_, end))| Box::pin(watch.wait_for_seq(end + 1)));
             // Read again after either new data or the timeout.
-            let _ = timeout_at(until, select_all(grown)).await;
+            let _ = timeout_at(deadline, select_all(grown)).await;
         }
     }
 }
 
 async fn read(context: &Context<'_>, request: &FetchRequest, fetch: &mut Fetch) -> Vec<FetchedTopic> {
     let mut topics = Vec::with_capacity(request.topics.len());
-    for wanted in &request.topics {
-        let topic = context.topic(&wanted.name);
-        let mut partitions = Vec::with_capacity(wanted.partitions.len());
-        for of in &wanted.partitions {
-            let found = match context.check_epoch(topic.as_ref(), of.partition, of.leader_epoch) {
+    for requested in &request.topics {
+        let topic = context.topic(&requested.name);
+        let mut partitions = Vec::with_capacity(requested.partitions.len());
+        for entry in &requested.partitions {
+            let found = match context.check_epoch(topic.as_ref(), entry.partition, entry.leader_epoch) {
                 Ok(()) => {
                     fetch
                         .partition(
                             context,
                             topic.as_ref(),
-                            of.partition,
-                            of.offset,
-                            of.max_bytes.max(0) as usize,
+                            entry.partition,
+                            entry.offset,
+                            entry.max_bytes.max(0) as usize,
                         )
                         .await
                 }
                 Err(error) => Err(error),
             };
             partitions.push(found.unwrap_or_else(|error| FetchedPartition {
-                partition: of.partition,
+                partition: entry.partition,
                 error,
                 high_watermark: -1,
                 last_stable: -1,
@@ -129,7 +132,7 @@ async fn read(context: &Context<'_>, request: &FetchRequest, fetch: &mut Fetch) 
             }));
         }
         topics.push(FetchedTopic {
-            name: wanted.name.clone(),
+            name: requested.name.clone(),
             partitions,
         });
     }

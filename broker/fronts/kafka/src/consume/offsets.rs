@@ -12,21 +12,21 @@ use wire_kafka::messages::{
 use crate::connection::Context;
 use crate::consume::fetch::isolation;
 
-const END: i64 = -1;
-const BEGINNING: i64 = -2;
-const NEWEST: i64 = -3;
-const LOCAL_BEGINNING: i64 = -4;
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
 
 /// The DeleteRecords offset that means all records.
-const ALL: i64 = -1;
+const ALL_RECORDS: i64 = -1;
 
-pub(crate) async fn answer(context: &Context<'_>, request: &ListOffsetsRequest) -> ListOffsetsResponse {
+pub(crate) async fn list_offsets(context: &Context<'_>, request: &ListOffsetsRequest) -> ListOffsetsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
-    for of_topic in &request.topics {
-        let topic = context.topic(&of_topic.name);
-        let mut partitions = Vec::with_capacity(of_topic.partitions.len());
-        for wanted in &of_topic.partitions {
-            let found = find(context, topic.as_ref(), wanted, request.isolation_level).await;
+    for requested_topic in &request.topics {
+        let topic = context.topic(&requested_topic.name);
+        let mut partitions = Vec::with_capacity(requested_topic.partitions.len());
+        for wanted in &requested_topic.partitions {
+            let found = resolve_offset(context, topic.as_ref(), wanted, request.isolation_level).await;
             let (error, (offset, timestamp_ms, leader_epoch)) = match found {
                 Ok(found) => (ErrorCode::NONE, found),
                 Err(error) => (error, (-1, -1, -1)),
@@ -40,7 +40,7 @@ pub(crate) async fn answer(context: &Context<'_>, request: &ListOffsetsRequest) 
             });
         }
         topics.push(ListedOffsetsTopic {
-            name: of_topic.name.clone(),
+            name: requested_topic.name.clone(),
             partitions,
         });
     }
@@ -51,17 +51,20 @@ pub(crate) async fn answer(context: &Context<'_>, request: &ListOffsetsRequest) 
 }
 
 /// Handles DeleteRecords, which removes a prefix of each partition.
-pub(crate) async fn trim(context: &Context<'_>, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+pub(crate) async fn delete_records(
+    context: &Context<'_>,
+    request: DeleteRecordsRequest,
+) -> DeleteRecordsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
-    for of_topic in request.topics {
-        let topic = context.topic(&of_topic.name);
-        let mut partitions = Vec::with_capacity(of_topic.partitions.len());
-        for wanted in &of_topic.partitions {
+    for requested_topic in request.topics {
+        let topic = context.topic(&requested_topic.name);
+        let mut partitions = Vec::with_capacity(requested_topic.partitions.len());
+        for wanted in &requested_topic.partitions {
             let trimmed = context
                 .delete_records(
                     topic.as_ref(),
                     wanted.partition,
-                    (wanted.offset != ALL).then_some(wanted.offset),
+                    (wanted.offset != ALL_RECORDS).then_some(wanted.offset),
                 )
                 .await;
             partitions.push(TrimmedPartitionResult {
@@ -71,7 +74,7 @@ pub(crate) async fn trim(context: &Context<'_>, request: DeleteRecordsRequest) -
             });
         }
         topics.push(TrimmedTopicResult {
-            name: of_topic.name,
+            name: requested_topic.name,
             partitions,
         });
     }
@@ -82,7 +85,7 @@ pub(crate) async fn trim(context: &Context<'_>, request: DeleteRecordsRequest) -
 }
 
 /// Returns the requested offset, its record's timestamp (for lookups by time) and its leader epoch. Absent values are -1.
-async fn find(
+async fn resolve_offset(
     context: &Context<'_>,
     topic: Option<&Topic>,
     wanted: &ListOffsetsPartition,
@@ -90,9 +93,9 @@ async fn find(
 ) -> Result<(i64, i64, i32), ErrorCode> {
     context.check_epoch(topic, wanted.partition, wanted.leader_epoch)?;
     let seek = match wanted.timestamp_ms {
-        END => Seek::Latest,
-        BEGINNING | LOCAL_BEGINNING => Seek::Earliest,
-        NEWEST => Seek::MaxTimestamp,
+        LATEST => Seek::Latest,
+        EARLIEST | EARLIEST_LOCAL => Seek::Earliest,
+        MAX_TIMESTAMP => Seek::MaxTimestamp,
         0.. => Seek::Timestamp(wanted.timestamp_ms),
         _ => return Err(ErrorCode::UNSUPPORTED_VERSION),
     };
@@ -102,7 +105,7 @@ async fn find(
     Ok((
         offset,
         timestamp_ms,
-        context.epochs(topic, wanted.partition)?.of(offset),
+        context.epochs(topic, wanted.partition)?.at_offset(offset),
     ))
 }
 
@@ -119,14 +122,14 @@ async fn end_of_epoch(
     Ok(context.epochs(topic, wanted.partition)?.end_of(wanted.epoch))
 }
 
-pub(crate) async fn of_epochs(
+pub(crate) async fn offset_for_leader_epoch(
     context: &Context<'_>,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
     let mut topics = Vec::new();
-    for of_topic in request.topics {
-        let (topic, mut partitions) = (context.topic(&of_topic.name), Vec::new());
-        for wanted in of_topic.partitions {
+    for requested_topic in request.topics {
+        let (topic, mut partitions) = (context.topic(&requested_topic.name), Vec::new());
+        for wanted in requested_topic.partitions {
             let found = end_of_epoch(context, topic.as_ref(), &wanted).await;
             let (epoch, offset) = found.unwrap_or((-1, -1));
             partitions.push(EpochEnd {
@@ -137,7 +140,7 @@ pub(crate) async fn of_epochs(
             });
         }
         topics.push(EpochEndsTopic {
-            name: of_topic.name,
+            name: requested_topic.name,
             partitions,
         });
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mainstem_topics::records::{Appending, Refusal, Sequences};
+use mainstem_topics::records::{PendingAppend, Refusal, Sequences};
 use tokio::time::Instant;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{ProduceRequest, ProduceResponse, ProducedPartition, ProducedTopic, RecordError};
@@ -10,40 +10,44 @@ use wire_kafka::messages::{ProduceRequest, ProduceResponse, ProducedPartition, P
 use crate::connection::Context;
 
 /// The first version with record batches.
-const BATCHES: i16 = 3;
+const FIRST_BATCH_VERSION: i16 = 3;
 /// From this version on, a partition is added to a transaction by its first batch (KIP-890).
-const ENLISTS: i16 = 12;
+const IMPLICIT_ADD_PARTITION_VERSION: i16 = 12;
 /// Maximum number of invalid records listed in one response.
 const MAX_RECORD_ERRORS: usize = 4096;
 /// Minimum timeout for requests that Kafka would complete without waiting for replicas, and that would therefore never time out.
 const LOCAL_TIMEOUT_MS: i32 = 30_000;
 
-type Partition = (i32, Result<Appending, Refusal>);
+type Partition = (i32, Result<PendingAppend, Refusal>);
 
 /// A request's submitted batches, by topic and partition.
 pub(crate) struct Pending {
     topics: Vec<(String, Vec<Partition>)>,
-    until: Instant,
+    deadline: Instant,
 }
 
 /// Submits all batches of a request. They are stored in the order of these calls.
 pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) -> Pending {
     let enlisted = match request.transactional_id {
-        Some(id) if context.version >= ENLISTS => Box::pin(context.enlist(id, &request.topics)).await,
+        Some(id) if context.version >= IMPLICIT_ADD_PARTITION_VERSION => {
+            Box::pin(context.enlist(id, &request.topics)).await
+        }
         _ => Ok(()),
     };
     let (mut topics, mut errors_left) = (Vec::with_capacity(request.topics.len()), MAX_RECORD_ERRORS);
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for of in &topic.partitions {
+        for entry in &topic.partitions {
             let mut sent = match request.acks {
-                _ if context.version < BATCHES => Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, "")),
+                _ if context.version < FIRST_BATCH_VERSION => {
+                    Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, ""))
+                }
                 -1..=1 => {
                     context
                         .append(
                             topic.name,
-                            of.partition,
-                            of.records,
+                            entry.partition,
+                            entry.records,
                             &context.client.sequences,
                             enlisted,
                         )
@@ -65,18 +69,18 @@ pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) ->
                     .registration
                     .count(|traffic| traffic.in_msgs += sent.records as u64);
             }
-            partitions.push((of.partition, sent));
+            partitions.push((entry.partition, sent));
         }
         topics.push((topic.name.to_owned(), partitions));
     }
-    let least_ms = if request.acks == -1 && context.streams.is_clustered() {
+    let min_timeout_ms = if request.acks == -1 && context.streams.is_clustered() {
         0
     } else {
         LOCAL_TIMEOUT_MS
     };
     Pending {
         topics,
-        until: Instant::now() + Duration::from_millis(request.timeout_ms.max(least_ms) as u64),
+        deadline: Instant::now() + Duration::from_millis(request.timeout_ms.max(min_timeout_ms) as u64),
     }
 }
 
@@ -84,14 +88,14 @@ impl Pending {
     /// Waits for the outcomes of all batches.
     pub(crate) async fn response(self, sequences: &Sequences) -> ProduceResponse {
         let mut topics = Vec::with_capacity(self.topics.len());
-        for (name, of_topic) in self.topics {
-            let mut partitions = Vec::with_capacity(of_topic.len());
-            for (partition, sent) in of_topic {
+        for (name, submitted) in self.topics {
+            let mut partitions = Vec::with_capacity(submitted.len());
+            for (partition, sent) in submitted {
                 let stored = match sent {
-                    Ok(sent) => sent.stored(self.until, sequences).await,
+                    Ok(sent) => sent.stored(self.deadline, sequences).await,
                     Err(refusal) => Err(refusal),
                 };
-                partitions.push(told(partition, stored));
+                partitions.push(partition_response(partition, stored));
             }
             topics.push(ProducedTopic { name, partitions });
         }
@@ -102,7 +106,7 @@ impl Pending {
     }
 }
 
-fn told(partition: i32, stored: Result<(i64, Option<i64>), Refusal>) -> ProducedPartition {
+fn partition_response(partition: i32, stored: Result<(i64, Option<i64>), Refusal>) -> ProducedPartition {
     match stored {
         Ok((offset, appended_ms)) => ProducedPartition {
             append_time_ms: appended_ms.unwrap_or(-1),
@@ -110,7 +114,11 @@ fn told(partition: i32, stored: Result<(i64, Option<i64>), Refusal>) -> Produced
             offset,
             ..ProducedPartition::default()
         },
-        Err(Refusal { error, why, records }) => ProducedPartition {
+        Err(Refusal {
+            error,
+            reason: why,
+            records,
+        }) => ProducedPartition {
             record_errors: records
                 .into_iter()
                 .map(|index| RecordError {

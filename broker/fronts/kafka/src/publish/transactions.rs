@@ -54,17 +54,19 @@ pub(crate) async fn end_transaction(context: &Context<'_>, request: EndTxnReques
     response
 }
 
-pub(crate) async fn commit_later(
+pub(crate) async fn txn_offset_commit(
     context: &Context<'_>,
     request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {
-    context.commit_later(request, context.version >= KIP_890).await
+    context
+        .commit_in_transaction(request, context.version >= KIP_890)
+        .await
 }
 
 pub(crate) async fn describe_transactions(
     context: &Context<'_>,
     mut request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
-    request.transactional_ids = dedup::names(request.transactional_ids);
+    request.transactional_ids = dedup::unique_names(request.transactional_ids);
     context.describe_transactions(request).await
 }

@@ -9,7 +9,7 @@ use wire_kafka::messages::{
     FindCoordinatorResponse, LeaveGroupRequest, LeaveGroupResponse, LeavingMember,
 };
 
-use crate::admin::acls::if_asked;
+use crate::admin::acls::if_requested;
 use crate::admin::brokers::id_of;
 use crate::connection::{Context, dedup};
 
@@ -34,30 +34,30 @@ pub(crate) async fn find_coordinator(
             "share groups are not supported".to_owned(),
         )),
     };
-    let (error, why, (node_id, host, port)) = match found {
+    let (error, reason, (node_id, host, port)) = match found {
         Ok(node) => (ErrorCode::NONE, None, node),
-        Err((error, why)) => (error, Some(why), (-1, String::new(), -1)),
+        Err((error, reason)) => (error, Some(reason), (-1, String::new(), -1)),
     };
     if context.version < 4 {
         return FindCoordinatorResponse {
             error,
-            error_message: why,
+            error_message: reason,
             node_id,
             host,
             port,
             ..FindCoordinatorResponse::default()
         };
     }
-    let of_key = |key| Found {
+    let coordinator_for = |key| Found {
         key,
         node_id,
         host: host.clone(),
         port,
         error,
-        error_message: why.clone(),
+        error_message: reason.clone(),
     };
     FindCoordinatorResponse {
-        coordinators: request.keys.into_iter().map(of_key).collect(),
+        coordinators: request.keys.into_iter().map(coordinator_for).collect(),
         ..FindCoordinatorResponse::default()
     }
 }
@@ -103,9 +103,9 @@ pub(crate) async fn describe_groups(
     context: &Context<'_>,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
-    let operations = if_asked(request.with_operations, || context.group_operations());
+    let operations = if_requested(request.with_operations, || context.group_operations());
     let mut groups = Vec::new();
-    for group in dedup::names(request.groups) {
+    for group in dedup::unique_names(request.groups) {
         groups.push(match context.describe_classic(&group).await {
             Ok(described) => DescribedGroup {
                 operations,
@@ -124,13 +124,13 @@ pub(crate) async fn describe_groups(
     }
 }
 
-pub(crate) async fn describe_assigned(
+pub(crate) async fn describe_consumer_groups(
     context: &Context<'_>,
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
-    let operations = if_asked(request.with_operations, || context.group_operations());
+    let operations = if_requested(request.with_operations, || context.group_operations());
     let mut groups = Vec::new();
-    for group in dedup::names(request.groups) {
+    for group in dedup::unique_names(request.groups) {
         groups.push(match context.describe_assigned(&group).await {
             Ok(described) => DescribedConsumers {
                 operations,

@@ -69,13 +69,13 @@ fn size(topic: &FoundOffsetsTopic) -> usize {
     let partitions = topic
         .partitions
         .iter()
-        .map(|of| size_of::<FoundOffset>() + of.metadata.as_ref().map_or(0, String::len));
+        .map(|offset| size_of::<FoundOffset>() + offset.metadata.as_ref().map_or(0, String::len));
     size_of::<FoundOffsetsTopic>() + topic.name.len() + partitions.sum::<usize>()
 }
 
 /// Sets `error` on every partition, because version 1 has no group-level error code.
 fn failed(topic: OffsetsTopic, error: ErrorCode) -> FoundOffsetsTopic {
-    let one = |partition| FoundOffset {
+    let failed_partition = |partition| FoundOffset {
         partition,
         offset: -1,
         metadata: Some(String::new()),
@@ -84,6 +84,6 @@ fn failed(topic: OffsetsTopic, error: ErrorCode) -> FoundOffsetsTopic {
     };
     FoundOffsetsTopic {
         name: topic.name,
-        partitions: topic.partitions.into_iter().map(one).collect(),
+        partitions: topic.partitions.into_iter().map(failed_partition).collect(),
     }
 }

@@ -7,10 +7,10 @@ use jiff::Timestamp;
 use mainstem_core::Node;
 use mainstem_core::account::AccountId;
 use mainstem_monitoring::BoxFuture;
-use mainstem_mqtt_store::admin::clients::{Cursor, Wanted};
+use mainstem_mqtt_store::admin::client_info::{ClientEntry, ClientInfo, State, list_subscriptions, time};
+use mainstem_mqtt_store::admin::clients::{ClientQuery, Cursor};
 use mainstem_mqtt_store::admin::directory::{is_digest, name_of};
-use mainstem_mqtt_store::admin::shown::{Found, Shown, State, listed, time};
-use mainstem_mqtt_store::admin::{Frontend, Order};
+use mainstem_mqtt_store::admin::{Frontend, TraceRequest};
 use mainstem_mqtt_store::store::Store;
 use wire_mqtt::ReasonCode;
 
@@ -18,7 +18,7 @@ use super::trace::{self, version_name};
 use crate::connection::authentication::owner_name;
 use crate::connection::dispatch::Session;
 use crate::connection::{Local, WithClient};
-use crate::consume::outbox::State as Feed;
+use crate::consume::outbox::FeedState as Feed;
 use crate::error::CloseReason;
 use crate::front::Front;
 
@@ -29,10 +29,10 @@ impl Frontend for Front {
 
     fn connected_page<'a>(
         &'a self,
-        wanted: &'a Wanted,
+        wanted: &'a ClientQuery,
         from: u64,
         limit: usize,
-    ) -> BoxFuture<'a, (Vec<Found>, Option<Cursor>)> {
+    ) -> BoxFuture<'a, (Vec<ClientEntry>, Option<Cursor>)> {
         Box::pin(connected(self, wanted, from, limit))
     }
 
@@ -45,7 +45,7 @@ impl Frontend for Front {
         account: AccountId,
         names: &[String],
         subscriptions: bool,
-    ) -> BoxFuture<'_, Vec<Found>> {
+    ) -> BoxFuture<'_, Vec<ClientEntry>> {
         let names = names.to_vec();
         let connected = move |_: &_| {
             let Some(local) = Local::current() else {
@@ -57,56 +57,79 @@ impl Frontend for Front {
             };
             names.iter().filter_map(find).collect()
         };
-        Box::pin(async move { self.node.ask_all(connected).await.into_iter().flatten().collect() })
+        Box::pin(async move {
+            self.node
+                .query_workers(connected)
+                .await
+                .into_iter()
+                .flatten()
+                .collect()
+        })
     }
 
     fn waiting<'a>(&'a self, account: &'a str, client_id: &'a str) -> BoxFuture<'a, Option<u64>> {
-        Box::pin(self.waiting(account, client_id))
+        Box::pin(self.session_backlog(account, client_id))
     }
 
-    fn cut<'a>(&'a self, account: AccountId, client_id: &'a str, forget: bool) -> BoxFuture<'a, usize> {
-        Box::pin(cut(&self.node, account, client_id, forget))
+    fn cut<'a>(&'a self, account: AccountId, client_id: &'a str, end_session: bool) -> BoxFuture<'a, usize> {
+        Box::pin(disconnect(&self.node, account, client_id, end_session))
     }
 
-    fn trace<'a>(&'a self, node_name: &'a str, order: Order) -> BoxFuture<'a, Result<bool, &'static str>> {
+    fn trace<'a>(
+        &'a self,
+        node_name: &'a str,
+        order: TraceRequest,
+    ) -> BoxFuture<'a, Result<bool, &'static str>> {
         Box::pin(trace::begin(&self.traces, &self.node, node_name, order))
     }
 }
 
-async fn connected(front: &Front, wanted: &Wanted, from: u64, limit: usize) -> (Vec<Found>, Option<Cursor>) {
-    let account = wanted.account.as_ref().map(|account| account.id);
-    let (client_id, subscriptions) = (wanted.client_id.clone(), wanted.subscriptions);
-    let find = move |_: &_| connected_here((account, client_id.as_deref()), from, limit + 1, subscriptions);
-    let mut all: Vec<Found> = front.node.ask_all(find).await.into_iter().flatten().collect();
-    all.sort_by_key(|found| found.shown.connection);
-    let next = all.get(limit).map(|found| found.at);
+async fn connected(
+    front: &Front,
+    query: &ClientQuery,
+    from: u64,
+    limit: usize,
+) -> (Vec<ClientEntry>, Option<Cursor>) {
+    let account = query.account.as_ref().map(|account| account.id);
+    let (client_id, subscriptions) = (query.client_id.clone(), query.subscriptions);
+    let find =
+        move |_: &_| connected_on_worker((account, client_id.as_deref()), from, limit + 1, subscriptions);
+    let mut all: Vec<ClientEntry> = front
+        .node
+        .query_workers(find)
+        .await
+        .into_iter()
+        .flatten()
+        .collect();
+    all.sort_by_key(|found| found.info.connection);
+    let next = all.get(limit).map(|found| found.page_cursor);
     all.truncate(limit);
     (all, next)
 }
 
 /// The calling worker's first `max` clients with a connection ID of at least `from`.
-fn connected_here(
+fn connected_on_worker(
     (account, client_id): (Option<AccountId>, Option<&str>),
     from: u64,
-    most: usize,
+    max: usize,
     subscriptions: bool,
-) -> Vec<Found> {
+) -> Vec<ClientEntry> {
     let Some(local) = Local::current() else {
         return Vec::new();
     };
     let mut conns: Vec<u64> = {
-        let clients = local.own.clients.borrow();
-        let is_wanted = |((of, id), conn): &(&(AccountId, Box<str>), &u64)| {
+        let clients = local.state.clients.borrow();
+        let is_selected = |((client_account, id), conn): &(&(AccountId, Box<str>), &u64)| {
             **conn >= from
-                && account.is_none_or(|only| only == *of)
+                && account.is_none_or(|only| only == *client_account)
                 && client_id.is_none_or(|only| only == &**id)
         };
-        let wanted = clients.iter().filter(is_wanted);
-        wanted.map(|(_, conn)| *conn).collect()
+        let selected = clients.iter().filter(is_selected);
+        selected.map(|(_, conn)| *conn).collect()
     };
-    if conns.len() > most {
-        conns.select_nth_unstable(most);
-        conns.truncate(most);
+    if conns.len() > max {
+        conns.select_nth_unstable(max);
+        conns.truncate(max);
     }
     let pairs = conns.into_iter().filter_map(|conn| local.pair(conn));
     pairs.filter_map(|pair| describe(&pair, subscriptions)).collect()
@@ -118,23 +141,29 @@ async fn connected_names(front: &Front, account: AccountId) -> Vec<String> {
         let Some(local) = Local::current() else {
             return Vec::new();
         };
-        let clients = local.own.clients.borrow();
+        let clients = local.state.clients.borrow();
         clients
             .keys()
             .filter(|(of, _)| *of == account)
             .map(|(_, id)| name_of(id).into_owned())
             .collect()
     };
-    front.node.ask_all(names).await.into_iter().flatten().collect()
+    front
+        .node
+        .query_workers(names)
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Finds the calling worker's connection for a name or a client ID.
 fn connection_of(local: &Local, account: AccountId, name: &str) -> Option<u64> {
-    let clients = local.own.clients.borrow();
+    let clients = local.state.clients.borrow();
     let by_digest = || {
         clients
             .iter()
-            .find(|((of, id), _)| *of == account && name_of(id) == name)
+            .find(|((client_account, id), _)| *client_account == account && name_of(id) == name)
     };
     clients
         .get(&(account, name.into()))
@@ -143,15 +172,15 @@ fn connection_of(local: &Local, account: AccountId, name: &str) -> Option<u64> {
 }
 
 /// Describes a client connected to the calling worker.
-fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<Found> {
-    let facts = &pair.connection.facts;
+fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<ClientEntry> {
+    let facts = &pair.connection.info;
     pair.connection.with_client(|client| {
         let outbox = &client.outbox;
         // A client on live delivery has no backlog beyond its in-memory queue.
         let is_behind = matches!(outbox.state, Feed::Behind | Feed::Reading);
         let filters = match is_behind {
             true => client
-                .stored_filters()
+                .stream_subscriptions()
                 .flat_map(|stored| stored.filters)
                 .collect(),
             false => Vec::new(),
@@ -160,11 +189,11 @@ fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<Found> {
             .subscriptions
             .iter()
             .map(|(filter, options)| (&**filter, *options));
-        Found {
+        ClientEntry {
             account: Arc::clone(client.principal.account()),
             filters,
-            at: Cursor::Connection(pair.conn.id()),
-            shown: Shown {
+            page_cursor: Cursor::Connection(pair.conn.id()),
+            info: ClientInfo {
                 client_id: client.id.to_string(),
                 state: State::Connected,
                 account: client.principal.account().name.clone(),
@@ -176,14 +205,14 @@ fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<Found> {
                 // The timeout is 1.5 times the keep alive.
                 keep_alive_s: Some(
                     client
-                        .patience
-                        .map_or(0, |patience| patience.as_millis() as u64 / 1_500),
+                        .keep_alive_timeout
+                        .map_or(0, |timeout| timeout.as_millis() as u64 / 1_500),
                 ),
                 expiry_s: client.expiry_s,
                 will_topic: client.will.as_ref().map(|will| will.topic.to_string()),
                 subscriptions: client.subscriptions.len(),
-                subscriptions_list: subscriptions.then(|| listed(list)),
-                inflight: outbox.open.len(),
+                subscriptions_list: subscriptions.then(|| list_subscriptions(list)),
+                inflight: outbox.in_flight.len(),
                 queued: outbox.queued(),
                 waiting: Some(0).filter(|_| !is_behind),
                 cursor: outbox.cursor,
@@ -195,19 +224,19 @@ fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<Found> {
 
 /// Disconnects the client if it is on this node, and returns the number of connections closed. With `end_session`, its session
 /// ends too.
-async fn cut(node: &Node, account: AccountId, client_id: &str, forget: bool) -> usize {
+async fn disconnect(node: &Node, account: AccountId, client_id: &str, end_session: bool) -> usize {
     let client_id: Box<str> = client_id.into();
     let close = move |_: &_| {
         let Some(local) = Local::current() else { return 0 };
         let Some(pair) = connection_of(&local, account, &client_id).and_then(|conn| local.pair(conn)) else {
             return 0;
         };
-        if forget {
+        if end_session {
             pair.connection.with_client(|client| client.expiry_s = 0);
         }
         pair.connection
             .close(CloseReason::code(ReasonCode::ADMINISTRATIVE_ACTION));
         1_usize
     };
-    node.ask_all(close).await.into_iter().sum()
+    node.query_workers(close).await.into_iter().sum()
 }

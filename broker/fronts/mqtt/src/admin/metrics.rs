@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use mainstem_monitoring::metrics::{Family, MetricSource};
 use mainstem_monitoring::{BoxFuture, Registry};
 
-use crate::admin::summary::{self, Held, Here, VERSIONS};
+use crate::admin::summary::{self, ClientTotals, StoredTotals, VERSIONS};
 use crate::admin::trace::version_name;
 use crate::admin::{self, sys};
 use crate::front::Front;
@@ -73,21 +73,21 @@ impl MetricSource for Metrics {
         .with(&[("reason", "too_large")], read(&counts.dropped))
         .with(&[("reason", "expired")], read(&counts.expired));
         Box::pin(async move {
-            let held = summary::held(front).await;
-            families.push(dropped.with(&[("reason", "too_many")], held.overflowed));
-            families.extend(sums(&summary::here(front).await, &held));
+            let stored = summary::stored_totals(front).await;
+            families.push(dropped.with(&[("reason", "too_many")], stored.overflowed));
+            families.extend(summary_families(&summary::client_totals(front).await, &stored));
             families
         })
     }
 }
 
 /// Metrics that are aggregated on each scrape.
-fn sums(here: &Here, held: &Held) -> Vec<Family> {
+fn summary_families(clients_summary: &ClientTotals, stored: &StoredTotals) -> Vec<Family> {
     let gauge =
         |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
     let clients = Family::gauge("mainstem_mqtt_clients", "Connected clients, by protocol version.");
-    let of_version = VERSIONS.iter().zip(here.clients);
-    let clients = of_version.fold(clients, |clients, (version, count)| {
+    let by_version = VERSIONS.iter().zip(clients_summary.clients);
+    let clients = by_version.fold(clients, |clients, (version, count)| {
         clients.with(&[("version", version_name(*version))], count)
     });
     vec![
@@ -96,30 +96,30 @@ fn sums(here: &Here, held: &Held) -> Vec<Family> {
             "mainstem_mqtt_sessions",
             "Persistent sessions: those connected to this node, plus offline sessions on the node that manages them.",
         )
-        .with(&[("state", "connected")], here.kept)
-        .with(&[("state", "away")], held.away),
+        .with(&[("state", "connected")], clients_summary.persistent)
+        .with(&[("state", "away")], stored.offline),
         Family::counter("mainstem_mqtt_expired_sessions_total", "Offline sessions that expired.")
-            .with(&[], held.expired),
+            .with(&[], stored.expired),
         gauge(
             "mainstem_mqtt_inflight_messages",
             "QoS 1 and 2 messages that clients have not acknowledged.",
-            here.inflight,
+            clients_summary.inflight,
         ),
         gauge(
             "mainstem_mqtt_queued_messages",
             "Messages queued in memory for clients whose in-flight window is full.",
-            here.queued,
+            clients_summary.queued,
         ),
-        gauge("mainstem_mqtt_subscriptions", "Client subscriptions on this node.", here.subscriptions),
+        gauge("mainstem_mqtt_subscriptions", "Client subscriptions on this node.", clients_summary.subscriptions),
         gauge(
             "mainstem_mqtt_retained_messages",
             "Retained messages, reported by their stream's leader.",
-            held.retained,
+            stored.retained,
         ),
         gauge(
             "mainstem_mqtt_stored_messages",
             "Messages stored for sessions, reported by their stream's leader.",
-            held.messages,
+            stored.messages,
         ),
     ]
 }

@@ -2,11 +2,11 @@
 //!
 //! Each function covers only this node's share. The administration service combines the results of all nodes.
 
-mod census;
 mod connected;
-pub(crate) mod fit;
+mod connections;
 pub(crate) mod metrics;
 mod mqttz;
+pub(crate) mod startup_check;
 pub(crate) mod summary;
 pub(crate) mod sys;
 pub(crate) mod trace;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use mainstem_monitoring::{Handler, Reply, Request, handler as of_function};
-use mainstem_mqtt_store::admin::clients::{self, Page, Wanted};
-use mainstem_mqtt_store::admin::shown::State;
+use mainstem_mqtt_store::admin::client_info::State;
+use mainstem_mqtt_store::admin::clients::{self, ClientQuery, Page};
 use serde::Serialize;
 
 use super::summary;
@@ -29,17 +29,17 @@ pub(crate) fn handler(front: &Arc<Front>, node: String) -> Handler {
     of_function(move |request| {
         let (front, node) = (Arc::clone(&front), node.clone());
         async move {
-            let wanted = match wanted(&front, &request) {
-                Ok(wanted) => wanted,
+            let client_query = match parse_query(&front, &request) {
+                Ok(client_query) => client_query,
                 Err(problem) => return Reply::error(400, problem),
             };
             let connected = summary::connected(&front).await;
-            match clients::page(&*front, wanted).await {
+            match clients::page(&*front, client_query).await {
                 Ok(page) => Reply::json(&Mqttz {
                     node,
                     now: Timestamp::now().to_string(),
                     connected,
-                    away: summary::away(&front),
+                    away: summary::offline_sessions(&front),
                     page,
                 }),
                 Err(error) => Reply::error(503, error.to_string()),
@@ -48,7 +48,7 @@ pub(crate) fn handler(front: &Arc<Front>, node: String) -> Handler {
     })
 }
 
-fn wanted(front: &Front, request: &Request) -> Result<Wanted, String> {
+fn parse_query(front: &Front, request: &Request) -> Result<ClientQuery, String> {
     let query = &request.query;
     let state = match query.get("state") {
         None | Some("any") => None,
@@ -70,13 +70,13 @@ fn wanted(front: &Front, request: &Request) -> Result<Wanted, String> {
         }
     };
     let limit = query.uint("limit").map_err(|problem| problem.to_string())?;
-    Ok(Wanted {
+    Ok(ClientQuery {
         client_id: query.get("client_id").map(Into::into),
         account,
         state,
         subscriptions: query.bool("subs").map_err(|problem| problem.to_string())?,
         limit: usize::try_from(limit).unwrap_or(usize::MAX),
-        after: clients::cursor(query.get("after"))?,
-        leads: false,
+        after: clients::parse_cursor(query.get("after"))?,
+        leader_only: false,
     })
 }

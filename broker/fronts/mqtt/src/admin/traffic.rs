@@ -6,7 +6,7 @@ use wire_mqtt::Packet;
 
 /// Traffic totals since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counted {
+pub(crate) struct TrafficTotals {
     pub(crate) bytes_in: u64,
     pub(crate) bytes_out: u64,
     /// Packets of all types.
@@ -26,48 +26,48 @@ pub(crate) struct Traffic {
     others_out: Cell<u64>,
 }
 
-fn add(to: &Cell<u64>, count: usize) {
-    to.set(to.get() + count as u64);
+fn add(counter: &Cell<u64>, count: usize) {
+    counter.set(counter.get() + count as u64);
 }
 
 impl Traffic {
-    pub(crate) fn read(&self, bytes: usize) {
+    pub(crate) fn count_read(&self, bytes: usize) {
         add(&self.bytes_in, bytes);
     }
 
     #[inline]
-    pub(crate) fn wrote(&self, bytes: usize) {
+    pub(crate) fn count_written(&self, bytes: usize) {
         add(&self.bytes_out, bytes);
     }
 
     /// Counts a run of incoming QoS 0 PUBLISH packets, which get no response.
-    pub(crate) fn took_run(&self, count: usize) {
+    pub(crate) fn count_publish_run(&self, count: usize) {
         add(&self.publishes_in, count);
     }
 
     /// Counts an incoming packet, and its response if it requires one.
-    pub(crate) fn took(&self, packet: &Packet<'_>) {
+    pub(crate) fn count_incoming(&self, packet: &Packet<'_>) {
         match packet {
             Packet::Publish(_) => add(&self.publishes_in, 1),
             _ => add(&self.others_in, 1),
         }
-        let is_answered = match packet {
+        let has_response = match packet {
             Packet::Publish(message) => message.qos != wire_mqtt::QoS::AtMostOnce,
             Packet::PubAck(_) | Packet::PubComp(_) | Packet::Disconnect(_) | Packet::Auth(_) => false,
             _ => true,
         };
-        add(&self.others_out, usize::from(is_answered));
+        add(&self.others_out, usize::from(has_response));
     }
 
     /// Counts outgoing PUBLISH packets.
     #[inline]
-    pub(crate) fn gave(&self, messages: usize) {
+    pub(crate) fn count_deliveries(&self, messages: usize) {
         add(&self.publishes_out, messages);
     }
 
-    pub(crate) fn counted(&self) -> Counted {
+    pub(crate) fn totals(&self) -> TrafficTotals {
         let (publishes_in, publishes_out) = (self.publishes_in.get(), self.publishes_out.get());
-        Counted {
+        TrafficTotals {
             bytes_in: self.bytes_in.get(),
             bytes_out: self.bytes_out.get(),
             packets_in: publishes_in + self.others_in.get(),
@@ -78,7 +78,7 @@ impl Traffic {
     }
 }
 
-impl Counted {
+impl TrafficTotals {
     pub(crate) fn add(&mut self, other: &Self) {
         self.bytes_in += other.bytes_in;
         self.bytes_out += other.bytes_out;
@@ -96,18 +96,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_answered_counts_twice() {
+    fn responses_count_as_outgoing_packets() {
         let traffic = Traffic::default();
         let ack = Ack {
             id: 1,
             code: ReasonCode::SUCCESS,
         };
-        traffic.took(&Packet::PingReq);
-        traffic.took(&Packet::PubAck(ack));
-        traffic.took_run(3);
-        traffic.gave(2);
-        let counted = traffic.counted();
-        assert_eq!((counted.packets_in, counted.publishes_in), (5, 3));
-        assert_eq!((counted.packets_out, counted.publishes_out), (3, 2));
+        traffic.count_incoming(&Packet::PingReq);
+        traffic.count_incoming(&Packet::PubAck(ack));
+        traffic.count_publish_run(3);
+        traffic.count_deliveries(2);
+        let totals = traffic.totals();
+        assert_eq!((totals.packets_in, totals.publishes_in), (5, 3));
+        assert_eq!((totals.packets_out, totals.publishes_out), (3, 2));
     }
 }

@@ -8,7 +8,7 @@ use mainstem_core::auth::{AuthError, Credentials, Login, Principal};
 use wire_mqtt::{Connect, ReasonCode};
 
 use crate::config::MqttConfig;
-use crate::connection::dispatch::{Step, Then};
+use crate::connection::dispatch::{Continuation, Step};
 use crate::connection::in_process;
 use crate::connection::{Connection, WithClient};
 use crate::consume::subscribe;
@@ -17,7 +17,7 @@ use crate::front::count;
 use crate::serve;
 
 pub(crate) fn endpoint<'a>(config: &'a MqttConfig, connection: &'a Connection) -> Endpoint<'a> {
-    serve::ports(config).endpoint(["MQTT", "MQTT_WS"], &connection.facts)
+    serve::ports(config).endpoint(["MQTT", "MQTT_WS"], &connection.info)
 }
 
 /// The name under which a principal owns sessions, or `None` if it is anonymous.
@@ -27,7 +27,7 @@ pub(crate) fn owner_name(principal: &Principal) -> Option<&str> {
 
 pub(crate) fn authenticate(connection: &Connection, conn: &Conn, packet: &Connect<'_>) -> Login {
     let (front, user) = (&connection.local.front, packet.username.unwrap_or_default());
-    if in_process::is_inside(connection) {
+    if in_process::is_in_process(connection) {
         return Login::Done(Ok(in_process::principal(front.node.accounts.get_or_create(user))));
     }
     let password = String::from_utf8_lossy(packet.password.unwrap_or_default());
@@ -58,7 +58,8 @@ pub(crate) fn complete<T: 'static>(
         Login::Pending(pending) => {
             connection.session.borrow_mut().step = Some(Step::new(async move {
                 let outcome = pending.await;
-                let then: Then = Box::new(move |connection, conn| conclude(connection, conn, outcome));
+                let then: Continuation =
+                    Box::new(move |connection, conn| conclude(connection, conn, outcome));
                 then
             }));
             Ok(())
@@ -77,12 +78,12 @@ pub(crate) fn refused(connection: &Connection, error: AuthError) -> CloseReason 
 fn close_reason(connection: &Connection, error: AuthError) -> CloseReason {
     match error {
         AuthError::Busy => CloseReason::code(ReasonCode::SERVER_BUSY),
-        AuthError::ConnectionLimit => CloseReason::told(ReasonCode::QUOTA_EXCEEDED, error.to_string()),
+        AuthError::ConnectionLimit => CloseReason::with_text(ReasonCode::QUOTA_EXCEEDED, error.to_string()),
         // Only CONNACK has this code.
-        AuthError::Credentials if !connection.session.borrow().is_welcome => {
+        AuthError::Credentials if !connection.session.borrow().is_connack_sent => {
             CloseReason::code(ReasonCode::BAD_USER_NAME_OR_PASSWORD)
         }
-        _ => CloseReason::told(ReasonCode::NOT_AUTHORIZED, error.to_string()),
+        _ => CloseReason::with_text(ReasonCode::NOT_AUTHORIZED, error.to_string()),
     }
 }
 
@@ -105,10 +106,10 @@ pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) -> Result<(), Cl
     let has_lost_streams = connection.with_client(|client| {
         client.max_payload = principal.max_payload();
         client.principal = principal;
-        client.shelf.is_some() && front.store_for(&client.principal.account().name).is_none()
+        client.account_streams.is_some() && front.store_for(&client.principal.account().name).is_none()
     });
     if has_lost_streams == Some(true) {
-        return Err(CloseReason::told(
+        return Err(CloseReason::with_text(
             ReasonCode::ADMINISTRATIVE_ACTION,
             "streams are disabled for the account",
         ));

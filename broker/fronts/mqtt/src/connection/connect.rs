@@ -12,52 +12,52 @@ use mainstem_core::{Conn, Node};
 use mainstem_mqtt_store::message::now_ms;
 use mainstem_mqtt_store::record::Record;
 use mainstem_mqtt_store::resends::RESEND_WINDOW_S;
-use mainstem_mqtt_store::store::{Again, Known, Shelf};
+use mainstem_mqtt_store::store::{AccountStreams, Redelivery, StoredSession};
 use mainstem_streams::error::Error;
 use wire_mqtt::{Connect, ReasonCode, Version, encode};
 
 use crate::config::MAX_PACKET_BYTES;
 use crate::connection::authentication::{self, owner_name, refused};
-use crate::connection::dispatch::{Seat, Step, Then};
-use crate::connection::in_process::is_inside;
-use crate::connection::options::{Hello, hello};
+use crate::connection::dispatch::{Continuation, Registration, Step};
+use crate::connection::in_process::is_in_process;
+use crate::connection::options::{ConnectOptions, connect_options};
 use crate::connection::scram;
 use crate::connection::{Connection, Local, WithClient};
-use crate::consume::outbox::{self, Outbox, State};
+use crate::consume::outbox::{self, FeedState, Outbox};
 use crate::consume::{claims, encoder, retained, shared, subscribe};
 use crate::error::{CloseReason, code_of};
 use crate::publish::inbound::Inbound;
 use crate::publish::{self, retain};
 use crate::session::client::{Aliases, Client};
-use crate::session::persistence::{self, After, Saved};
+use crate::session::persistence::{self, AfterSave, SaveState};
 
 /// Time limit and retry interval for opening a session while the account's streams have no leader.
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(50);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Maximum number of session lookups, if the record keeps changing before it can be replaced.
-const MAX_LOOKS: u8 = 4;
+const MAX_LOOKUPS: u8 = 4;
 
 /// An authenticated client whose session is being opened.
 #[derive(Clone)]
-pub(crate) struct Entering {
-    hello: Hello,
+pub(crate) struct PendingConnect {
+    connect_options: ConnectOptions,
     account: Arc<Account>,
     user: Option<Arc<str>>,
-    looks: u8,
+    lookups: u8,
 }
 
 /// The contents of CONNACK, and the deliveries to resend after it.
-pub(crate) struct Welcome {
-    is_present: bool,
+pub(crate) struct Acceptance {
+    session_present: bool,
     assigned_id: Option<Box<str>>,
     keep_alive_s: Option<u16>,
     expiry_s: Option<u32>,
-    open: Vec<Again>,
+    redeliveries: Vec<Redelivery>,
 }
 
 /// Whether a malformed CONNECT gets a CONNACK. Only errors that a real client could correct do.
-pub(crate) fn is_answered(code: ReasonCode) -> bool {
+pub(crate) fn gets_connack(code: ReasonCode) -> bool {
     matches!(
         code,
         ReasonCode::UNSUPPORTED_PROTOCOL_VERSION
@@ -72,18 +72,21 @@ pub(crate) fn connect(
     packet: &Connect<'_>,
 ) -> Result<(), CloseReason> {
     if connection.session.borrow().version.is_some() {
-        return Err(CloseReason::told(ReasonCode::PROTOCOL_ERROR, "duplicate CONNECT"));
+        return Err(CloseReason::with_text(
+            ReasonCode::PROTOCOL_ERROR,
+            "duplicate CONNECT",
+        ));
     }
     connection.session.borrow_mut().version = Some(packet.version);
-    conn.set_encoder(encoder::of(packet.version));
-    conn.set_picks(true);
-    let hello = hello(connection, packet)?;
+    conn.set_encoder(encoder::for_version(packet.version));
+    conn.set_selects(true);
+    let connect_options = connect_options(connection, packet)?;
     if packet.authentication_method.is_some() {
-        return scram::connect(connection, conn, packet, hello);
+        return scram::connect(connection, conn, packet, connect_options);
     }
     let login = authentication::authenticate(connection, conn, packet);
     authentication::complete(connection, conn, login, |connection, conn, principal| {
-        admit(connection, conn, hello, principal)
+        admit(connection, conn, connect_options, principal)
     })
 }
 
@@ -91,70 +94,83 @@ pub(crate) fn connect(
 pub(crate) fn admit(
     connection: &Connection,
     conn: &Rc<Conn>,
-    hello: Hello,
+    connect_options: ConnectOptions,
     principal: Principal,
 ) -> Result<(), CloseReason> {
-    let principal = connection.local.front.access.with_client_id(principal, &hello.id);
+    let principal = connection
+        .local
+        .front
+        .access
+        .with_client_id(principal, &connect_options.id);
     let principal = principal.map_err(|error| refused(connection, error))?;
     connection.local.worker.set_principal(conn, &principal);
-    check_will(connection, &hello, &principal)?;
+    check_will(connection, &connect_options, &principal)?;
     let user: Option<Arc<str>> = owner_name(&principal).map(Arc::from);
-    let key = (principal.account().id, hello.id.clone());
-    if !let_go(&connection.local, &key, conn.id(), user.as_deref()) {
-        return Err(anothers());
+    let key = (principal.account().id, connect_options.id.clone());
+    if !close_older_connection(&connection.local, &key, conn.id(), user.as_deref()) {
+        return Err(foreign_session_error());
     }
-    let clients = &connection.local.own.clients;
+    let clients = &connection.local.state.clients;
     clients.borrow_mut().insert(key.clone(), conn.id());
-    connection.session.borrow_mut().seat = Some(Seat {
+    connection.session.borrow_mut().registration = Some(Registration {
         account: Arc::clone(principal.account()),
-        client_id: hello.id.clone(),
+        client_id: connect_options.id.clone(),
         user: user.clone(),
     });
     let (node, id) = (Arc::clone(&connection.local.front.node), conn.id());
     connection.session.borrow_mut().step = Some(Step::new(async move {
         let is_free = take_over(&node, key, id, user).await;
-        let then: Then = Box::new(move |connection, _| match is_free {
-            true => look_up(connection, hello, &principal),
-            false => Err(anothers()),
+        let then: Continuation = Box::new(move |connection, _| match is_free {
+            true => start_lookup(connection, connect_options, &principal),
+            false => Err(foreign_session_error()),
         });
         then
     }));
     Ok(())
 }
 
-fn check_will(connection: &Connection, hello: &Hello, principal: &Principal) -> Result<(), CloseReason> {
-    let (Some(will), Some(summary)) = (&hello.will, &hello.will_summary) else {
+fn check_will(
+    connection: &Connection,
+    connect_options: &ConnectOptions,
+    principal: &Principal,
+) -> Result<(), CloseReason> {
+    let (Some(will), Some(summary)) = (&connect_options.will, &connect_options.will_summary) else {
         return Ok(());
     };
     publish::subject_of(connection, &will.topic)?;
     summary.check_size(principal.max_payload())?;
     match will.is_permitted(principal) && !summary.has_reserved_reply() {
         true => Ok(()),
-        false => Err(CloseReason::told(
+        false => Err(CloseReason::with_text(
             ReasonCode::NOT_AUTHORIZED,
             "not authorized to publish to the will topic",
         )),
     }
 }
 
-fn anothers() -> CloseReason {
-    CloseReason::told(ReasonCode::NOT_AUTHORIZED, "the session belongs to another user")
+fn foreign_session_error() -> CloseReason {
+    CloseReason::with_text(ReasonCode::NOT_AUTHORIZED, "the session belongs to another user")
 }
 
 /// Closes an older connection of the same client on this worker. Returns false if it belongs to another user.
-fn let_go(local: &Local, key: &(AccountId, Box<str>), newest: u64, user: Option<&str>) -> bool {
-    let old = local.own.clients.borrow().get(key).copied();
+fn close_older_connection(
+    local: &Local,
+    key: &(AccountId, Box<str>),
+    newest: u64,
+    user: Option<&str>,
+) -> bool {
+    let old = local.state.clients.borrow().get(key).copied();
     let Some(old) = old.filter(|old| *old < newest).and_then(|old| local.pair(old)) else {
         return true;
     };
-    let is_same = {
+    let is_same_user = {
         let session = old.connection.session.borrow();
         session
-            .seat
+            .registration
             .as_ref()
             .is_none_or(|seat| seat.user.as_deref() == user)
     };
-    if is_same {
+    if is_same_user {
         // The new connection does not wait for a commit, and must not overtake these publishes.
         old.connection
             .with_client(|client| client.defers_publishes = false);
@@ -162,7 +178,7 @@ fn let_go(local: &Local, key: &(AccountId, Box<str>), newest: u64, user: Option<
         let reason = CloseReason::code(ReasonCode::SESSION_TAKEN_OVER);
         old.connection.close(reason);
     }
-    is_same
+    is_same_user
 }
 
 /// Closes older connections of the same client on this node. Returns false if one belongs to another user.
@@ -172,29 +188,34 @@ async fn take_over(
     newest: u64,
     user: Option<Arc<str>>,
 ) -> bool {
-    let close =
-        move |_: &_| Local::current().is_none_or(|local| let_go(&local, &key, newest, user.as_deref()));
-    let is_free = node.ask_all(close).await.into_iter().all(|is_free| is_free);
+    let close = move |_: &_| {
+        Local::current().is_none_or(|local| close_older_connection(&local, &key, newest, user.as_deref()))
+    };
+    let is_free = node.query_workers(close).await.into_iter().all(|is_free| is_free);
     // A second round trip lets each worker run the tasks of the closed connections first.
-    node.ask_all(|_| ()).await;
+    node.query_workers(|_| ()).await;
     is_free
 }
 
 /// Takes a slot in the account's connection limit, and starts the session lookup.
-fn look_up(connection: &Connection, hello: Hello, principal: &Principal) -> Result<(), CloseReason> {
+fn start_lookup(
+    connection: &Connection,
+    connect_options: ConnectOptions,
+    principal: &Principal,
+) -> Result<(), CloseReason> {
     // A reload during the takeover has not re-checked this connection.
     let renewed = connection.local.front.access.renew(principal);
     let connected = renewed
-        .and_then(|principal| connection.facts.connect(principal))
+        .and_then(|principal| connection.info.connect(principal))
         .map_err(|error| refused(connection, error))?;
     connection.session.borrow_mut().connected = Some(connected);
-    let entering = Entering {
-        hello,
+    let pending = PendingConnect {
+        connect_options,
         account: Arc::clone(principal.account()),
         user: owner_name(principal).map(Arc::from),
-        looks: 0,
+        lookups: 0,
     };
-    open(connection, entering);
+    spawn_lookup(connection, pending);
     Ok(())
 }
 
@@ -202,62 +223,66 @@ fn look_up(connection: &Connection, hello: Hello, principal: &Principal) -> Resu
 /// session ended. First undoes everything based on the stale record.
 ///
 /// Returns false if the client is already admitted or has used up its attempts.
-pub(crate) fn look_again(connection: &Connection, conn: &Rc<Conn>) -> bool {
-    let entering = connection.session.borrow_mut().entering.take();
-    let Some(entering) = entering.filter(|entering| entering.looks < MAX_LOOKS) else {
+pub(crate) fn retry_lookup(connection: &Connection, conn: &Rc<Conn>) -> bool {
+    let pending = connection.session.borrow_mut().pending_connect.take();
+    let Some(pending) = pending.filter(|pending| pending.lookups < MAX_LOOKUPS) else {
         return false;
     };
-    abandon(connection, conn);
-    open(connection, *entering);
+    detach_session(connection, conn);
+    spawn_lookup(connection, *pending);
     connection.wake();
     true
 }
 
 /// Undoes [`attach_session`], leaving the stored session unchanged.
-fn abandon(connection: &Connection, conn: &Rc<Conn>) {
+fn detach_session(connection: &Connection, conn: &Rc<Conn>) {
     let subscriptions = connection.with_client(|client| client.subscriptions.clone());
     for filter in subscriptions.unwrap_or_default().keys() {
         subscribe::remove(connection, conn, filter);
     }
     let client = connection.session.borrow_mut().client.take();
     if let Some(mut client) = client {
-        shared::give_back(connection, conn, &mut client);
+        shared::requeue_all(connection, conn, &mut client);
     }
 }
 
-fn open(connection: &Connection, mut entering: Entering) {
-    entering.looks += 1;
-    let store = connection.local.front.store_for(&entering.account.name);
+fn spawn_lookup(connection: &Connection, mut pending: PendingConnect) {
+    pending.lookups += 1;
+    let store = connection.local.front.store_for(&pending.account.name);
     connection.session.borrow_mut().step = Some(Step::new(async move {
-        let Entering {
-            hello, account, user, ..
-        } = &entering;
+        let PendingConnect {
+            connect_options,
+            account,
+            user,
+            ..
+        } = &pending;
         let opened = match store {
             None => Ok(None),
             Some(store) => {
                 let (account, user) = (Arc::clone(account), user.clone());
-                let (client_id, runtime) = (hello.id.clone(), store.runtime.clone());
-                let clean_start = hello.clean_start;
+                let (client_id, runtime) = (connect_options.id.clone(), store.runtime.clone());
+                let clean_start = connect_options.clean_start;
                 let opening = runtime.spawn(async move {
-                    let until = Instant::now() + PATIENCE;
+                    let deadline = Instant::now() + OPEN_TIMEOUT;
                     let user = user.as_deref().unwrap_or_default();
                     loop {
                         match store.open(&account, &client_id, user).await {
                             // A new leader is usually elected soon.
-                            Err(Error::NotAvailable) if Instant::now() < until => {
-                                tokio::time::sleep(PAUSE).await
+                            Err(Error::NotAvailable) if Instant::now() < deadline => {
+                                tokio::time::sleep(RETRY_DELAY).await
                             }
-                            Ok((shelf, Some(mut known)))
+                            Ok((account_streams, Some(mut stored)))
                                 if !clean_start
-                                    && *known.record.user == *user
-                                    && can_resume(&known.record) =>
+                                    && *stored.record.user == *user
+                                    && can_resume(&stored.record) =>
                             {
-                                let claimed = claims::resume(&store, &shelf, &client_id, &mut known);
-                                match tokio::time::timeout(PATIENCE, claimed).await {
-                                    Ok(Ok(())) => return Ok(Some((shelf, Some(known)))),
+                                let claimed =
+                                    claims::resume(&store, &account_streams, &client_id, &mut stored);
+                                match tokio::time::timeout(OPEN_TIMEOUT, claimed).await {
+                                    Ok(Ok(())) => return Ok(Some((account_streams, Some(stored)))),
                                     // The record was replaced, or may have been: read it again.
-                                    Ok(Err(error)) if is_stale(&error) && Instant::now() < until => {
-                                        tokio::time::sleep(PAUSE).await
+                                    Ok(Err(error)) if is_stale(&error) && Instant::now() < deadline => {
+                                        tokio::time::sleep(RETRY_DELAY).await
                                     }
                                     Ok(Err(error)) if !is_stale(&error) => return Err(error),
                                     _ => return Err(Error::NotAvailable),
@@ -270,116 +295,132 @@ fn open(connection: &Connection, mut entering: Entering) {
                 opening.await.unwrap_or(Err(Error::NotAvailable))
             }
         };
-        let then: Then = Box::new(move |connection, conn| match opened {
-            Ok(opened) => enter(connection, conn, entering, opened),
-            Err(error) => Err(CloseReason::told(code_of(&error), error.to_string())),
+        let then: Continuation = Box::new(move |connection, conn| match opened {
+            Ok(opened) => attach_session(connection, conn, pending, opened),
+            Err(error) => Err(CloseReason::with_text(code_of(&error), error.to_string())),
         });
         then
     }));
 }
 
-type Opened = Option<(Arc<Shelf>, Option<Known>)>;
+type LookupResult = Option<(Arc<AccountStreams>, Option<StoredSession>)>;
 
 /// Resumes the stored session or starts a new one.
-fn enter(
+fn attach_session(
     connection: &Connection,
     conn: &Rc<Conn>,
-    entering: Entering,
-    opened: Opened,
+    pending: PendingConnect,
+    opened: LookupResult,
 ) -> Result<(), CloseReason> {
-    let mut hello = entering.hello.clone();
-    connection.session.borrow_mut().entering = Some(Box::new(entering));
+    let mut connect_options = pending.connect_options.clone();
+    connection.session.borrow_mut().pending_connect = Some(Box::new(pending));
     let principal = connection.session.borrow().connected.as_deref().cloned();
     let principal = principal.ok_or(CloseReason::code(ReasonCode::NOT_AUTHORIZED))?;
     connection.local.worker.set_principal(conn, &principal);
     let user = owner_name(&principal).unwrap_or_default();
-    let (shelf, known) = opened.map_or((None, None), |(shelf, known)| (Some(shelf), known));
-    if known.as_ref().is_some_and(|known| {
-        !is_over(&known.record) && !known.record.extension.has_ended && *known.record.user != *user
+    let (account_streams, stored) = opened.map_or((None, None), |(account_streams, stored)| {
+        (Some(account_streams), stored)
+    });
+    if stored.as_ref().is_some_and(|stored| {
+        !is_expired(&stored.record) && !stored.record.extension.has_ended && *stored.record.user != *user
     }) {
-        return Err(anothers());
+        return Err(foreign_session_error());
     }
-    let seq = known.as_ref().map_or(0, |known| known.seq);
-    let has_state = known
+    let seq = stored.as_ref().map_or(0, |stored| stored.seq);
+    let has_state = stored
         .as_ref()
-        .is_some_and(|known| known.record.expiry_s > 0 || known.record.will.is_some());
+        .is_some_and(|stored| stored.record.expiry_s > 0 || stored.record.will.is_some());
     // Clients also resend after a clean start. `has_state` holds, so the record is replaced before the CONNACK.
-    let resends = known
+    let resends = stored
         .as_ref()
-        .map(|known| &known.record)
+        .map(|stored| &stored.record)
         .filter(|record| *record.user == *user && is_within_resend_window(record))
         .map(|record| record.extension.resends.clone());
-    let known = known.filter(|known| !hello.clean_start && can_resume(&known.record));
-    if let (Some(known), Some(embedded)) = (&known, &connection.facts.embedded)
+    let stored = stored.filter(|stored| !connect_options.clean_start && can_resume(&stored.record));
+    if let (Some(stored), Some(embedded)) = (&stored, &connection.info.embedded)
         && embedded.keeps_expiry
     {
-        hello.expiry_s = known.record.expiry_s;
+        connect_options.expiry_s = stored.record.expiry_s;
     }
     let is_clustered = connection
         .local
         .front
         .store()
         .is_some_and(|store| store.streams.is_clustered());
-    let registers = is_clustered && shelf.is_some() && !hello.is_assigned && !is_inside(connection);
+    let registers = is_clustered
+        && account_streams.is_some()
+        && !connect_options.is_assigned
+        && !is_in_process(connection);
     // An earlier record is overwritten now, and deleted when the client disconnects.
     let must_replace = if registers { has_state } else { seq > 0 };
-    let is_kept = shelf.is_some() && (hello.expiry_s > 0 || hello.will.is_some() || must_replace);
-    let enforces_maximum = hello.version == Version::V5 && hello.clean_start && hello.expiry_s == 0;
+    let needs_record = account_streams.is_some()
+        && (connect_options.expiry_s > 0 || connect_options.will.is_some() || must_replace);
+    let enforces_maximum = connect_options.version == Version::V5
+        && connect_options.clean_start
+        && connect_options.expiry_s == 0;
     let mut client = Client {
-        id: hello.id.clone(),
-        is_id_assigned: hello.is_assigned,
+        id: connect_options.id.clone(),
+        is_id_assigned: connect_options.is_assigned,
         max_payload: principal.max_payload(),
         principal,
-        version: hello.version,
-        is_bridge: hello.is_bridge,
-        patience: (hello.keep_alive_s > 0)
-            .then(|| Duration::from_millis(u64::from(hello.keep_alive_s) * 1_500)),
-        max_packet_bytes: hello.max_packet_bytes,
-        aliases: Vec::new(),
-        own_aliases: RefCell::new(Aliases::new(hello.topic_alias_maximum)),
-        will: hello.will,
-        expiry_s: hello.expiry_s,
+        version: connect_options.version,
+        is_bridge: connect_options.is_bridge,
+        keep_alive_timeout: (connect_options.keep_alive_s > 0)
+            .then(|| Duration::from_millis(u64::from(connect_options.keep_alive_s) * 1_500)),
+        max_packet_bytes: connect_options.max_packet_bytes,
+        incoming_aliases: Vec::new(),
+        outgoing_aliases: RefCell::new(Aliases::new(connect_options.topic_alias_maximum)),
+        will: connect_options.will,
+        expiry_s: connect_options.expiry_s,
         subscriptions: HashMap::default(),
         filter_cost: 0,
         uses_no_local: false,
         overlaps: Default::default(),
         defers_publishes: is_clustered,
-        inbound: Inbound::new(is_clustered, enforces_maximum, is_inside(connection)),
-        outbox: Outbox::new(hello.receive_maximum),
-        saved: Saved::new(is_kept, seq),
+        inbound: Inbound::new(is_clustered, enforces_maximum, is_in_process(connection)),
+        outbox: Outbox::new(connect_options.receive_maximum),
+        saved: SaveState::new(needs_record, seq),
         shares: None,
-        shelf,
-        live: Default::default(),
+        account_streams,
+        live_subjects: Default::default(),
         replays: Default::default(),
     };
     client.inbound.resends = resends.unwrap_or_default();
-    let mut welcome = Welcome {
-        is_present: known.is_some(),
-        assigned_id: hello.is_assigned.then_some(hello.id),
-        keep_alive_s: hello.shortened.keep_alive.then_some(hello.keep_alive_s),
-        expiry_s: hello.shortened.expiry.then_some(hello.expiry_s),
-        open: Vec::new(),
+    let mut acceptance = Acceptance {
+        session_present: stored.is_some(),
+        assigned_id: connect_options.is_assigned.then_some(connect_options.id),
+        keep_alive_s: connect_options
+            .capped
+            .keep_alive
+            .then_some(connect_options.keep_alive_s),
+        expiry_s: connect_options.capped.expiry.then_some(connect_options.expiry_s),
+        redeliveries: Vec::new(),
     };
     let (mut subscriptions, mut unsent) = (Vec::new(), Vec::new());
-    if let Some(Known { record, open, .. }) = known {
-        client.outbox.open = open.iter().map(|(open, _)| *open).collect();
-        (client.outbox.cursor, client.outbox.state) = (record.cursor, State::Behind);
+    if let Some(StoredSession {
+        record,
+        redeliveries: open,
+        ..
+    }) = stored
+    {
+        client.outbox.in_flight = open.iter().map(|(open, _)| *open).collect();
+        (client.outbox.cursor, client.outbox.state) = (record.cursor, FeedState::Behind);
         client.inbound.resume(record.received);
-        (subscriptions, welcome.open) = (record.subscriptions, open);
+        (subscriptions, acceptance.redeliveries) = (record.subscriptions, open);
         unsent = record.extension.replays;
     }
     connection.session.borrow_mut().client = Some(Box::new(client));
     for (filter, options) in &subscriptions {
         // Without the subscription, the session's position would move past messages that it is owed.
         if let Err(code) = subscribe::resume(connection, conn, filter, *options) {
-            let why = "cannot restore the session's subscriptions (auth.accounts[].max_subscriptions)";
-            tracing::warn!("{} - {why}", connection.label(conn));
-            abandon(connection, conn);
-            return Err(CloseReason::told(code, why));
+            let reason = "cannot restore the session's subscriptions (auth.accounts[].max_subscriptions)";
+            tracing::warn!("{} - {reason}", connection.label(conn));
+            detach_session(connection, conn);
+            return Err(CloseReason::with_text(code, reason));
         }
     }
     connection.with_client(|client| retained::resume(client, &unsent));
-    let after = After::Welcome(Box::new(welcome));
+    let after = AfterSave::ConnAck(Box::new(acceptance));
     match registers {
         true => persistence::register(connection, conn, after),
         false => persistence::save(connection, conn, Some(after)),
@@ -392,52 +433,58 @@ fn is_stale(error: &Error) -> bool {
 }
 
 fn can_resume(record: &Record) -> bool {
-    record.expiry_s > 0 && !is_over(record) && !record.extension.has_ended
+    record.expiry_s > 0 && !is_expired(record) && !record.extension.has_ended
 }
 
 fn is_within_resend_window(record: &Record) -> bool {
     now_ms().saturating_sub(record.detached_ms) < u64::from(RESEND_WINDOW_S) * 1_000
 }
 
-fn is_over(record: &Record) -> bool {
+fn is_expired(record: &Record) -> bool {
     let until_ms = record
         .detached_ms
         .saturating_add(u64::from(record.expiry_s) * 1_000);
-    record.attached == 0 && record.expiry_s != u32::MAX && now_ms() >= until_ms
+    record.attached_process == 0 && record.expiry_s != u32::MAX && now_ms() >= until_ms
 }
 
 /// Sends CONNACK, then resends the unacknowledged deliveries.
-pub(crate) fn welcome(connection: &Connection, conn: &Rc<Conn>, welcome: &Welcome) {
+pub(crate) fn send_connack(connection: &Connection, conn: &Rc<Conn>, acceptance: &Acceptance) {
     let config = connection.local.front.config.load();
-    let told = connection.with_client(|client| (client.version, client.shelf.is_some()));
-    let Some((version, has_streams)) = told else {
+    let client_state = connection.with_client(|client| (client.version, client.account_streams.is_some()));
+    let Some((version, has_streams)) = client_state else {
         return;
     };
-    let proof = scram::welcome(connection);
+    let proof = scram::take_connack_data(connection);
     let properties = encode::ConnAck {
-        session_expiry_s: welcome.expiry_s,
+        session_expiry_s: acceptance.expiry_s,
         receive_maximum: Some(config.receive_maximum),
         maximum_qos: (!has_streams).then_some(0),
         retain_available: (!has_streams).then_some(false),
         max_packet_bytes: u32::try_from(config.max_packet_bytes)
             .ok()
             .filter(|_| config.max_packet_bytes < MAX_PACKET_BYTES - 4),
-        assigned_client_id: welcome.assigned_id.as_deref(),
+        assigned_client_id: acceptance.assigned_id.as_deref(),
         topic_alias_maximum: config.max_topic_aliases,
-        server_keep_alive_s: welcome.keep_alive_s,
+        server_keep_alive_s: acceptance.keep_alive_s,
         authentication_method: proof.as_ref().map(|(method, _)| *method),
         authentication_data: proof.as_ref().map(|(_, proof)| proof.as_bytes()),
         ..encode::ConnAck::default()
     };
     let worker = &connection.local.worker;
     worker.enqueue(conn, |out| {
-        encode::connack(out, version, welcome.is_present, ReasonCode::SUCCESS, &properties);
+        encode::connack(
+            out,
+            version,
+            acceptance.session_present,
+            ReasonCode::SUCCESS,
+            &properties,
+        );
     });
-    connection.session.borrow_mut().is_welcome = true;
-    connection.session.borrow_mut().entering = None;
+    connection.session.borrow_mut().is_connack_sent = true;
+    connection.session.borrow_mut().pending_connect = None;
     tracing::debug!("{} - connected", connection.label(conn));
-    crate::connection::dispatch::look(connection, conn, Instant::now());
-    outbox::send_again(connection, conn, &welcome.open);
+    crate::connection::dispatch::check_keep_alive(connection, conn, Instant::now());
+    outbox::redeliver(connection, conn, &acceptance.redeliveries);
     outbox::pump(connection, conn);
     connection.wake();
 }

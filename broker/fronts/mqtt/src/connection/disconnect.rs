@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use front_common::Ended;
+use front_common::CommonClose;
 use mainstem_core::Conn;
 use mainstem_mqtt_store::message::now_ms;
 use mainstem_mqtt_store::record::Record;
@@ -11,7 +11,7 @@ use wire_mqtt::ReasonCode;
 
 use crate::connection::Connection;
 use crate::consume::{shared, subscribe};
-use crate::error::{CloseReason, ELSEWHERE};
+use crate::error::{CloseReason, TAKEN_OVER_REMOTELY};
 use crate::front::count;
 use crate::session::client::Client;
 use crate::session::departure::Departure;
@@ -19,21 +19,21 @@ use crate::session::persistence;
 
 /// Removes a closed connection's subscriptions and registration, then handles its will and session.
 pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
-    connection.local.own.spies.closed(conn.id(), reason.name());
+    connection.local.state.traces.on_close(conn.id(), reason.name());
     let front = &connection.local.front;
     if matches!(
         reason,
-        CloseReason::WriteDeadline | CloseReason::Ended(Ended::Behind { .. })
+        CloseReason::WriteDeadline | CloseReason::Ended(CommonClose::SlowConsumer { .. })
     ) {
         count(&front.counts.slow_consumers);
         tracing::info!("{} - slow consumer: {}", connection.label(conn), reason.name());
     }
-    if let CloseReason::Told {
+    if let CloseReason::WithCode {
         code: ReasonCode::PACKET_TOO_LARGE | ReasonCode::RECEIVE_MAXIMUM_EXCEEDED,
-        why,
+        text,
     } = reason
     {
-        tracing::warn!("{} - disconnected: {why}", connection.label(conn));
+        tracing::warn!("{} - disconnected: {text}", connection.label(conn));
     }
     tracing::debug!(
         "{} - connection closed: {}",
@@ -41,10 +41,10 @@ pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseRea
         reason.name()
     );
     // A client is registered before it is admitted, so this also covers a close during the session lookup.
-    let seat = connection.session.borrow_mut().seat.take();
-    if let Some(seat) = seat {
-        let key = (seat.account.id, seat.client_id);
-        let mut clients = connection.local.own.clients.borrow_mut();
+    let registration = connection.session.borrow_mut().registration.take();
+    if let Some(registration) = registration {
+        let key = (registration.account.id, registration.client_id);
+        let mut clients = connection.local.state.clients.borrow_mut();
         if clients.get(&key) == Some(&conn.id()) {
             clients.remove(&key);
         }
@@ -53,27 +53,27 @@ pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseRea
     let Some(mut client) = connection.session.borrow_mut().client.take() else {
         return;
     };
-    shared::give_back(connection, conn, &mut client);
+    shared::requeue_all(connection, conn, &mut client);
     for (filter, options) in &client.subscriptions {
         if let Some(subjects) = options.subjects(filter) {
-            subscribe::end(connection, conn, &subjects, *options);
+            subscribe::unregister(connection, conn, &subjects, *options);
         }
     }
-    leave(connection, conn, &client, reason);
-    connection.local.own.batch.borrow_mut().send();
+    finish_session(connection, conn, &client, reason);
+    connection.local.state.batch.borrow_mut().send();
 }
 
 /// Publishes the will if it is due, and stores what remains of the session.
-fn leave(connection: &Connection, conn: &Rc<Conn>, client: &Client, reason: &CloseReason) {
-    if matches!(reason, CloseReason::Told { why, .. } if why == ELSEWHERE) {
+fn finish_session(connection: &Connection, conn: &Rc<Conn>, client: &Client, reason: &CloseReason) {
+    if matches!(reason, CloseReason::WithCode { text, .. } if text == TAKEN_OVER_REMOTELY) {
         return;
     }
     let front = &connection.local.front;
-    let storage = front.store().zip(client.shelf.clone());
+    let storage = front.store().zip(client.account_streams.clone());
     // A shutdown is not the client's fault: it gets `mqtt.return_grace`, as after a crash.
     let is_stopping = matches!(
         reason,
-        CloseReason::Told {
+        CloseReason::WithCode {
             code: ReasonCode::SERVER_SHUTTING_DOWN,
             ..
         }
@@ -92,39 +92,39 @@ fn leave(connection: &Connection, conn: &Rc<Conn>, client: &Client, reason: &Clo
     if will.is_some() {
         count(&front.counts.wills);
     }
-    let Some((store, shelf)) = storage else {
+    let Some((store, account_streams)) = storage else {
         if let Some(will) = will {
             will.send_live(&front.node, account);
         }
         return;
     };
-    let mut resends = client.inbound.unacknowledged(shelf.sessions.id());
-    let can_return = !client.is_id_assigned || client.expiry_s > 0;
-    if !resends.is_empty() && (!can_return || store.streams.try_level_6().is_none()) {
+    let mut resends = client.inbound.unacknowledged(account_streams.sessions.id());
+    let can_reconnect = !client.is_id_assigned || client.expiry_s > 0;
+    if !resends.is_empty() && (!can_reconnect || store.streams.try_format_6().is_none()) {
         resends = Resends::default();
     }
-    if client.saved.seq == 0 && client.saved.is_settled() && resends.is_empty() {
+    if client.saved.seq == 0 && client.saved.is_idle() && resends.is_empty() {
         return;
     }
-    let mut last = persistence::record(connection, client);
+    let mut final_record = persistence::record(connection, client);
     match is_stopping && delayed.is_some() {
-        true => last.attached = store.start,
-        false => last.detached_ms = now_ms(),
+        true => final_record.attached_process = store.process_id,
+        false => final_record.detached_ms = now_ms(),
     }
-    last.will = delayed;
-    if store.streams.try_level_5().is_some() {
-        last.extension.copies = client.replays.copies();
+    final_record.will = delayed;
+    if store.streams.try_format_5().is_some() {
+        final_record.extension.copies = client.replays.copies();
     }
-    if !resends.is_empty() && last.expiry_s == 0 && last.will.is_none() {
-        last = Record {
-            user: last.user,
+    if !resends.is_empty() && final_record.expiry_s == 0 && final_record.will.is_none() {
+        final_record = Record {
+            user: final_record.user,
             expiry_s: RESEND_WINDOW_S,
-            detached_ms: last.detached_ms,
-            cursor: last.cursor,
+            detached_ms: final_record.detached_ms,
+            cursor: final_record.cursor,
             ..Record::default()
         };
-        last.extension.has_ended = true;
+        final_record.extension.has_ended = true;
     }
-    last.extension.resends = resends;
-    Departure::new(store, shelf, client, conn.id()).start(connection, client, last, will);
+    final_record.extension.resends = resends;
+    Departure::new(store, account_streams, client, conn.id()).start(connection, client, final_record, will);
 }

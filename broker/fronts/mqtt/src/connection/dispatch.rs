@@ -9,8 +9,8 @@ use bytes::Bytes;
 use front_common::Progress;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Connected;
-use mainstem_core::{Conn, Entry, Picked, Run, Span};
-use mainstem_mqtt_store::outcomes::{Kind, Told};
+use mainstem_core::{Conn, Entry, Run, RunSelection, Span};
+use mainstem_mqtt_store::outcomes::{TicketKind, TicketOutcome};
 use mainstem_mqtt_store::subscription::Options;
 use wire_mqtt::{Packet, Parsed, QoS, ReasonCode, Version, encode, parse};
 
@@ -18,7 +18,7 @@ use crate::connection::scram::Scram;
 use crate::connection::{Connection, Local, WithClient};
 use crate::connection::{connect, scram};
 use crate::consume::{encoder, outbox, retained, shared, subscribe};
-use crate::error::{CloseReason, in_connack};
+use crate::error::{CloseReason, connack_code};
 use crate::front::count;
 use crate::publish;
 use crate::publish::{retain, storing};
@@ -26,11 +26,11 @@ use crate::session::client::Client;
 use crate::session::persistence;
 
 /// Interval at which a connected client's session is saved, so that the stream can release messages that it has received.
-const SAVED_EVERY: Duration = Duration::from_secs(300);
+const SAVE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Maximum number of live subjects tracked during a retained replay. For further subjects, an older retained message may follow
 /// a live one.
-const MAX_LIVE: usize = 65_536;
+const MAX_LIVE_SUBJECTS: usize = 65_536;
 
 /// Protocol state of one connection.
 pub struct Session {
@@ -39,45 +39,45 @@ pub struct Session {
     /// Set once the session is attached.
     pub(crate) client: Option<Box<Client>>,
     /// Whether a successful CONNACK was sent.
-    pub(crate) is_welcome: bool,
+    pub(crate) is_connack_sent: bool,
     /// Kept while the record that admits the client is being written, in case the lookup must be retried.
-    pub(crate) entering: Option<Box<connect::Entering>>,
+    pub(crate) pending_connect: Option<Box<connect::PendingConnect>>,
     /// Asynchronous work that must finish before the next packet is handled.
     pub(crate) step: Option<Step>,
     /// Set if CONNECT named an authentication method.
     pub(crate) scram: Option<Box<Scram>>,
     /// Set once the client is authenticated.
-    pub(crate) seat: Option<Seat>,
+    pub(crate) registration: Option<Registration>,
     /// Its slot in the account's connection limit, taken after any takeover.
     pub(crate) connected: Option<Connected>,
     pub(crate) last_inbound: Instant,
     /// Time of the next keep alive check. The timer also fires earlier, for write deadlines.
-    next_look: Instant,
+    next_check: Instant,
 }
 
 /// The identity under which a connection is registered on its worker.
-pub(crate) struct Seat {
+pub(crate) struct Registration {
     pub(crate) account: Arc<Account>,
     pub(crate) client_id: Box<str>,
     pub(crate) user: Option<Arc<str>>,
 }
 
 pub(crate) type Step = front_common::Step<Session>;
-pub(crate) type Then = front_common::Then<Session>;
+pub(crate) type Continuation = front_common::Continuation<Session>;
 
 impl Session {
     pub(crate) fn new() -> Self {
         Self {
             version: None,
             client: None,
-            is_welcome: false,
-            entering: None,
+            is_connack_sent: false,
+            pending_connect: None,
             step: None,
             scram: None,
-            seat: None,
+            registration: None,
             connected: None,
             last_inbound: Instant::now(),
-            next_look: Instant::now(),
+            next_check: Instant::now(),
         }
     }
 
@@ -103,7 +103,7 @@ impl Session {
             .client
             .as_ref()
             .is_some_and(|client| client.inbound.is_full());
-        self.step.is_some() || is_full || (self.client.is_some() && !self.is_welcome)
+        self.step.is_some() || is_full || (self.client.is_some() && !self.is_connack_sent)
     }
 }
 
@@ -117,20 +117,20 @@ pub(crate) fn process(
     data: &[u8],
     shared: Option<&Bytes>,
 ) -> Result<Progress, CloseReason> {
-    let result = packets(connection, conn, data, shared);
+    let result = handle_packets(connection, conn, data, shared);
     // On an error, count and trace all of the input, so that the offending packet is included.
     let used = result.as_ref().map_or(data.len(), |progress| progress.used);
-    let own = &connection.local.own;
-    own.traffic.read(used);
-    if own.spies.are_on() {
-        own.spies.took(connection, conn.id(), &data[..used]);
+    let own = &connection.local.state;
+    own.traffic.count_read(used);
+    if own.traces.any_active() {
+        own.traces.on_read(connection, conn.id(), &data[..used]);
     }
-    connection.local.own.batch.borrow_mut().send();
+    connection.local.state.batch.borrow_mut().send();
     connection.session.borrow_mut().last_inbound = Instant::now();
     result
 }
 
-fn packets(
+fn handle_packets(
     connection: &Connection,
     conn: &Rc<Conn>,
     data: &[u8],
@@ -146,7 +146,7 @@ fn packets(
                 session.client.as_ref().map(|client| client.max_payload),
             )
         };
-        let (is_known, max_payload) = (max_payload.is_some(), max_payload.unwrap_or_default());
+        let (is_admitted, max_payload) = (max_payload.is_some(), max_payload.unwrap_or_default());
         let has_barrier = connection.session.borrow().has_barrier();
         let (packet, len) = match parse(&data[used..], version, max_packet_bytes) {
             Ok(Parsed::Packet(packet, _))
@@ -160,7 +160,7 @@ fn packets(
                 needs = total;
                 break;
             }
-            Err(error) if version.is_none() && !connect::is_answered(error.code) => {
+            Err(error) if version.is_none() && !connect::gets_connack(error.code) => {
                 // As in other brokers, close without a CONNACK: the peer is probably not an MQTT client.
                 tracing::info!("{} - {error}", connection.label(conn));
                 return Err(error.into());
@@ -169,7 +169,7 @@ fn packets(
                 let mut session = connection.session.borrow_mut();
                 session.version = session.version.or(error.version);
                 if error.code == ReasonCode::PACKET_TOO_LARGE {
-                    return Err(CloseReason::told(
+                    return Err(CloseReason::with_text(
                         error.code,
                         format!("packet exceeds mqtt.max_packet ({max_packet_bytes} bytes)"),
                     ));
@@ -179,44 +179,44 @@ fn packets(
         };
         match (&packet, version) {
             (Packet::Auth(_) | Packet::Disconnect(_), _) => used += len,
-            (_, Some(_)) if !is_known => {
-                let why = "only AUTH is allowed before CONNACK";
-                return Err(CloseReason::told(ReasonCode::PROTOCOL_ERROR, why));
+            (_, Some(_)) if !is_admitted => {
+                let text = "only AUTH is allowed before CONNACK";
+                return Err(CloseReason::with_text(ReasonCode::PROTOCOL_ERROR, text));
             }
             (Packet::Publish(message), Some(version))
                 if !has_barrier && publish::is_plain(message, max_payload) =>
             {
-                let bounds = (version, max_packet_bytes, max_payload);
-                used = publish::run(connection, conn, (data, shared), (used, len), message, bounds)?;
+                let limits = (version, max_packet_bytes, max_payload);
+                used = publish::publish_run(connection, conn, (data, shared), (used, len), message, limits)?;
                 continue;
             }
             _ => used += len,
         }
-        connection.local.own.traffic.took(&packet);
+        connection.local.state.traffic.count_incoming(&packet);
         connection.count(|traffic| traffic.in_msgs += u64::from(matches!(packet, Packet::Publish(_))));
-        one(connection, conn, &packet)?;
+        handle_packet(connection, conn, &packet)?;
     }
     Ok(Progress { used, needs })
 }
 
-fn one(connection: &Connection, conn: &Rc<Conn>, packet: &Packet<'_>) -> Result<(), CloseReason> {
+fn handle_packet(connection: &Connection, conn: &Rc<Conn>, packet: &Packet<'_>) -> Result<(), CloseReason> {
     match packet {
         Packet::Connect(packet) => connect::connect(connection, conn, packet)?,
         Packet::Publish(packet) => publish::publish(connection, conn, packet)?,
-        Packet::PubAck(ack) => outbox::acknowledged(connection, conn, ack.id),
-        Packet::PubRec(ack) => outbox::received(connection, conn, ack.id, ack.code),
-        Packet::PubRel(ack) => publish::released(connection, conn, ack.id),
-        Packet::PubComp(ack) => outbox::acknowledged(connection, conn, ack.id),
+        Packet::PubAck(ack) => outbox::on_acknowledged(connection, conn, ack.id),
+        Packet::PubRec(ack) => outbox::on_pubrec(connection, conn, ack.id, ack.code),
+        Packet::PubRel(ack) => publish::on_pubrel(connection, conn, ack.id),
+        Packet::PubComp(ack) => outbox::on_acknowledged(connection, conn, ack.id),
         Packet::Subscribe(packet) => subscribe::subscribe(connection, conn, packet)?,
         Packet::Unsubscribe(packet) => subscribe::unsubscribe(connection, conn, packet),
         Packet::PingReq => connection.local.worker.enqueue(conn, encode::pingresp),
         Packet::Disconnect(packet) => {
             if let Some(expiry_s) = packet.session_expiry_s {
-                let most = connection.local.front.config.load().max_session_expiry_s;
+                let max = connection.local.front.config.load().max_session_expiry_s;
                 let is_raised = connection.with_client(|client| {
                     let is_raised = client.expiry_s == 0 && expiry_s > 0;
                     if !is_raised {
-                        client.expiry_s = expiry_s.min(most);
+                        client.expiry_s = expiry_s.min(max);
                     }
                     is_raised
                 });
@@ -242,20 +242,22 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
             .and_then(|client| retained::next_step(connection, conn, client));
     }
     drop(session);
-    let flush = || connection.local.own.batch.borrow_mut().send();
+    let flush = || connection.local.state.batch.borrow_mut().send();
     connection.poll_step(conn, cx, |session| &mut session.step, flush)
 }
 
 /// Dispatches the outcomes of this worker's stream publishes to their connections.
-pub(crate) fn told(local: &Rc<Local>, told: &[Told]) {
-    for (ticket, result) in told {
+pub(crate) fn on_publish_outcomes(local: &Rc<Local>, outcomes: &[TicketOutcome]) {
+    for (ticket, result) in outcomes {
         let Some(pair) = local.pair(ticket.conn) else {
             continue;
         };
         match ticket.kind {
-            Kind::Inbound => storing::told(&pair.connection, &pair.conn, ticket.number, result),
-            Kind::Record => persistence::told(&pair.connection, &pair.conn, result),
-            Kind::Cleared | Kind::Retained => retain::written(&pair.connection, &pair.conn, *ticket, result),
+            TicketKind::Inbound => storing::on_outcome(&pair.connection, &pair.conn, ticket.number, result),
+            TicketKind::Record => persistence::on_outcome(&pair.connection, &pair.conn, result),
+            TicketKind::Cleared | TicketKind::Retained => {
+                retain::on_written(&pair.connection, &pair.conn, *ticket, result)
+            }
         }
     }
 }
@@ -268,57 +270,59 @@ pub(crate) fn pick(
     id: &[u8],
     own: bool,
     out: &mut Vec<u8>,
-) -> Picked {
+) -> RunSelection {
     if shared::is_inbox(id) {
-        shared::arrive(connection, run, id);
-        return Picked::Written(0);
+        shared::on_inbox_run(connection, run, id);
+        return RunSelection::Written(0);
     }
-    let options = Options::of_id(id);
-    if (own && options.no_local) || (options.is_wild && run.subject.first() == Some(&b'$')) {
-        return Picked::Written(0);
+    let options = Options::from_id(id);
+    if (own && options.no_local) || (options.starts_with_wildcard && run.subject.first() == Some(&b'$')) {
+        return RunSelection::Written(0);
     }
     let session = connection.session.try_borrow();
     // Until CONNACK the client is offline, and misses live messages.
-    if session.as_ref().is_ok_and(|session| !session.is_welcome) {
-        return Picked::Written(0);
+    if session.as_ref().is_ok_and(|session| !session.is_connack_sent) {
+        return RunSelection::Written(0);
     }
     let client = session
         .as_ref()
         .ok()
         .and_then(|session| session.client.as_deref());
-    let Some(client) = client else { return Picked::All };
+    let Some(client) = client else {
+        return RunSelection::All;
+    };
     if client.overlaps.is_redundant(run.subject, id) {
-        return Picked::Written(0);
+        return RunSelection::Written(0);
     }
-    if let Some(live) = &mut *client.live.borrow_mut()
-        && live.len() < MAX_LIVE
+    if let Some(live) = &mut *client.live_subjects.borrow_mut()
+        && live.len() < MAX_LIVE_SUBJECTS
     {
         live.insert(run.subject.into());
     }
     // On a captured subject, a NATS reply subject is for the PubAck. Other reply addresses are in the headers.
     let hides_reply = run.entries.iter().any(|entry| !entry.reply.is_empty())
         && client
-            .shelf
+            .account_streams
             .as_ref()
-            .is_some_and(|shelf| shelf.routes.is_captured(run.subject));
+            .is_some_and(|account_streams| account_streams.routes.is_captured(run.subject));
     // The session gets such a message from the stream instead.
-    let is_fed = |entry: &Entry| {
+    let is_from_stream = |entry: &Entry| {
         let block = &run.body(entry)[..entry.header_len as usize];
         (hides_reply && !entry.reply.is_empty())
             || mainstem_message::is_stored(block)
             || client
-                .shelf
+                .account_streams
                 .as_ref()
-                .is_some_and(|shelf| shelf.routes.is_batched(run.subject, block))
+                .is_some_and(|account_streams| account_streams.routes.is_batched(run.subject, block))
     };
-    let is_any_fed = options.qos != QoS::AtMostOnce && run.entries.iter().any(is_fed);
-    let mut aliases = client.own_aliases.borrow_mut();
-    if !is_any_fed && !hides_reply && !aliases.are_wanted() && client.max_packet_bytes == usize::MAX {
-        return Picked::All;
+    let any_from_stream = options.qos != QoS::AtMostOnce && run.entries.iter().any(is_from_stream);
+    let mut aliases = client.outgoing_aliases.borrow_mut();
+    if !any_from_stream && !hides_reply && !aliases.is_enabled() && client.max_packet_bytes == usize::MAX {
+        return RunSelection::All;
     }
     let mut written = 0;
     for entry in run.entries {
-        if is_any_fed && is_fed(entry) {
+        if any_from_stream && is_from_stream(entry) {
             continue;
         }
         let entry = &if hides_reply {
@@ -329,13 +333,13 @@ pub(crate) fn pick(
         } else {
             *entry
         };
-        let encoder = encoder::of(client.version);
-        match encoder.one(out, (run, entry), id, &mut aliases, client.max_packet_bytes) {
+        let encoder = encoder::for_version(client.version);
+        match encoder.write_one(out, (run, entry), id, &mut aliases, client.max_packet_bytes) {
             true => written += 1,
             false => count(&connection.local.front.counts.dropped),
         }
     }
-    Picked::Written(written)
+    RunSelection::Written(written)
 }
 
 /// Handles a timer expiry. Timers carry no type, so this checks each of the connection's deadlines.
@@ -347,76 +351,76 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     {
         return connection.close(CloseReason::WriteDeadline);
     }
-    connection.watch_write(conn.id());
+    connection.schedule_write_check(conn.id());
     let has_unsaved = connection.with_client(|client| {
         client
             .saved
             .deadline
             .take_if(|deadline| *deadline <= now)
             .is_some()
-            && std::mem::take(&mut client.outbox.acks) > 0
+            && std::mem::take(&mut client.outbox.unsaved_acks) > 0
     });
     if has_unsaved == Some(true) {
         persistence::save(connection, conn, None);
-        connection.local.own.batch.borrow_mut().send();
+        connection.local.state.batch.borrow_mut().send();
     }
-    if now >= connection.session.borrow().next_look {
-        look(connection, conn, now);
+    if now >= connection.session.borrow().next_check {
+        check_keep_alive(connection, conn, now);
     }
 }
 
 /// Enforces the connect and keep alive timeouts, schedules the next check, and saves the session if that is due.
-pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
-    let (is_waiting, last_inbound, patience) = {
+pub(crate) fn check_keep_alive(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
+    let (is_waiting, last_inbound, timeout) = {
         let session = connection.session.borrow();
-        let patience = session.client.as_ref().map(|client| client.patience);
+        let timeout = session.client.as_ref().map(|client| client.keep_alive_timeout);
         // The client's pings are not read while the broker waits.
         let last_inbound = if session.has_barrier() {
             now
         } else {
             session.last_inbound
         };
-        (session.step.is_some(), last_inbound, patience)
+        (session.step.is_some(), last_inbound, timeout)
     };
-    let next = match patience {
+    let next = match timeout {
         // No timeout applies while the broker waits for password verification or a stream leader.
-        None if is_waiting => now + SAVED_EVERY,
+        None if is_waiting => now + SAVE_INTERVAL,
         None => {
             let limit = connection.local.front.config.load().connect_timeout_ms;
-            let deadline = connection.facts.start + Duration::from_millis(limit);
+            let deadline = connection.info.start + Duration::from_millis(limit);
             if now >= deadline {
-                return connection.close(CloseReason::told(
+                return connection.close(CloseReason::with_text(
                     ReasonCode::PROTOCOL_ERROR,
                     "timed out waiting for CONNECT or AUTH (mqtt.connect_timeout)",
                 ));
             }
             deadline
         }
-        Some(None) => now + SAVED_EVERY,
-        Some(Some(patience)) if now >= last_inbound + patience => {
+        Some(None) => now + SAVE_INTERVAL,
+        Some(Some(timeout)) if now >= last_inbound + timeout => {
             return connection.close(CloseReason::code(ReasonCode::KEEP_ALIVE_TIMEOUT));
         }
-        Some(Some(patience)) => last_inbound + patience,
+        Some(Some(timeout)) => last_inbound + timeout,
     };
-    connection.session.borrow_mut().next_look = next;
+    connection.session.borrow_mut().next_check = next;
     connection.local.timers.schedule(next, conn.id());
-    let is_due = connection.with_client(|client| client.saved.is_due(now, SAVED_EVERY));
+    let is_due = connection.with_client(|client| client.saved.is_due(now, SAVE_INTERVAL));
     if is_due == Some(true) {
         persistence::save(connection, conn, None);
-        connection.local.own.batch.borrow_mut().send();
+        connection.local.state.batch.borrow_mut().send();
     }
 }
 
 /// Sends the final packet: CONNACK to a client that was not admitted, or DISCONNECT to an MQTT 5 client.
 pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
-    let CloseReason::Told { code, why } = reason else {
+    let CloseReason::WithCode { code, text } = reason else {
         return;
     };
-    let (version, is_welcome) = {
+    let (version, is_connack_sent) = {
         let session = connection.session.borrow();
-        (session.version, session.is_welcome)
+        (session.version, session.is_connack_sent)
     };
-    let why = if why == code.name() { "" } else { &**why };
+    let text = if text == code.name() { "" } else { &**text };
     let worker = &connection.local.worker;
     match version {
         None if *code == ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => {
@@ -425,15 +429,15 @@ pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseR
             });
         }
         None => {}
-        Some(Version::V5) if is_welcome => {
+        Some(Version::V5) if is_connack_sent => {
             worker.enqueue(conn, |out| encode::disconnect(out, *code, "", None));
         }
-        Some(version) if !is_welcome => worker.enqueue(conn, |out| {
+        Some(version) if !is_connack_sent => worker.enqueue(conn, |out| {
             let properties = encode::ConnAck {
-                reason: why,
+                reason: text,
                 ..Default::default()
             };
-            encode::connack(out, version, false, in_connack(*code), &properties);
+            encode::connack(out, version, false, connack_code(*code), &properties);
         }),
         Some(_) => {}
     }

@@ -21,18 +21,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use front_common::Progress;
 use mainstem_core::account::AccountId;
-use mainstem_core::{Conn, Encoder, Picked, Run};
+use mainstem_core::{Conn, Encoder, Run, RunSelection};
 use mainstem_mqtt_store::store::Store;
 use mainstem_streams::{FrontId, PublishBatch};
 use wire_mqtt::ReasonCode;
 
-use crate::admin::sys::Watchers;
-use crate::admin::trace::Spies;
+use crate::admin::sys::SysSubscribers;
+use crate::admin::trace::WorkerTraces;
 use crate::admin::traffic::Traffic;
 use crate::connection::dispatch::Session;
 use crate::consume::encoder;
 use crate::consume::feed::Interests;
-use crate::consume::shared::Arrived;
+use crate::consume::shared::InboxEvent;
 use crate::error::CloseReason;
 use crate::front::{Front, count};
 use crate::session::client::Client;
@@ -42,32 +42,32 @@ pub(crate) type Connection = front_common::Connection<Session>;
 pub type Local = front_common::Local<Session>;
 
 /// MQTT-specific state of one worker.
-pub struct Own {
+pub struct WorkerState {
     /// Connection IDs by account and client ID.
     pub(crate) clients: RefCell<HashMap<(AccountId, Box<str>), u64, foldhash::fast::RandomState>>,
     pub(crate) interests: Interests,
     /// Connections that have shared subscriptions.
-    pub(crate) sharing: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
+    pub(crate) shared_members: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
     /// Deliveries from the consumers of shared subscriptions, not yet processed.
-    pub(crate) arrived: RefCell<Vec<Arrived>>,
+    pub(crate) shared_arrivals: RefCell<Vec<InboxEvent>>,
     /// Stream publishes from this worker's connections, submitted at the end of each read.
     pub(crate) batch: RefCell<PublishBatch>,
     pub(crate) traffic: Traffic,
-    pub(crate) spies: Spies,
-    pub(crate) watchers: Watchers,
+    pub(crate) traces: WorkerTraces,
+    pub(crate) sys_subscribers: SysSubscribers,
 }
 
-impl Default for Own {
+impl Default for WorkerState {
     fn default() -> Self {
         Self {
             clients: RefCell::default(),
             interests: Interests::default(),
-            sharing: RefCell::default(),
-            arrived: RefCell::default(),
-            batch: RefCell::new(PublishBatch::of(FrontId::MQTT)),
+            shared_members: RefCell::default(),
+            shared_arrivals: RefCell::default(),
+            batch: RefCell::new(PublishBatch::for_front(FrontId::MQTT)),
             traffic: Traffic::default(),
-            spies: Spies::default(),
-            watchers: Watchers::default(),
+            traces: WorkerTraces::default(),
+            sys_subscribers: SysSubscribers::default(),
         }
     }
 }
@@ -91,7 +91,7 @@ pub(crate) fn spawn_then<T: Send + 'static>(
             let Some(local) = Local::current() else { return };
             let pair = local.pair(conn).filter(|pair| !pair.connection.is_closing());
             then(pair.as_ref().map(|pair| (&*pair.connection, &pair.conn)), result);
-            local.own.batch.borrow_mut().send();
+            local.state.batch.borrow_mut().send();
             worker.finish_batch();
         });
     });
@@ -101,14 +101,14 @@ pub(crate) fn spawn_then<T: Send + 'static>(
 pub(crate) trait WithClient {
     /// Calls `access` with the client, if one has been admitted. The session is borrowed meanwhile, so `access` must not trigger
     /// deliveries.
-    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R>;
+    fn with_client<R>(&self, access: impl FnOnce(&mut Client) -> R) -> Option<R>;
 }
 
 impl front_common::Session for Session {
     type Front = Front;
     type Close = CloseReason;
     type Greeting = ();
-    type Own = Own;
+    type WorkerState = WorkerState;
 
     fn new(_front: &Arc<Front>, _greeting: Option<()>) -> Self {
         Self::new()
@@ -132,8 +132,8 @@ impl front_common::Session for Session {
     fn open(connection: &Connection, conn: &Rc<Conn>, _greeted: bool) {
         let front = &connection.local.front;
         count(&front.counts.connections);
-        let now = front.open.count() as u64;
-        front.counts.most_clients.fetch_max(now, Ordering::Relaxed);
+        let open_count = front.open.count() as u64;
+        front.counts.peak_clients.fetch_max(open_count, Ordering::Relaxed);
         tracing::debug!("{} - client connection created", connection.label(conn));
         let config = front.config.load();
         if config.max_connections > 0 && front.open.count() > config.max_connections {
@@ -145,7 +145,7 @@ impl front_common::Session for Session {
         }
         let timeout = Duration::from_millis(config.connect_timeout_ms);
         let timers = &connection.local.timers;
-        timers.schedule(connection.facts.start + timeout, conn.id());
+        timers.schedule(connection.info.start + timeout, conn.id());
     }
 
     #[inline]
@@ -170,7 +170,7 @@ impl front_common::Session for Session {
         dispatch::on_timer(connection, conn);
     }
 
-    fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+    fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         dispatch::farewell(connection, conn, reason);
     }
 
@@ -180,25 +180,25 @@ impl front_common::Session for Session {
 
     #[inline]
     fn sent(connection: &Connection, slices: &[IoSlice<'_>], count: usize) {
-        let own = &connection.local.own;
-        own.traffic.wrote(count);
-        if own.spies.are_on() {
-            own.spies.gave(connection, slices, count);
+        let own = &connection.local.state;
+        own.traffic.count_written(count);
+        if own.traces.any_active() {
+            own.traces.on_write(connection, slices, count);
         }
     }
 
-    fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], own: bool, out: &mut Vec<u8>) -> Picked {
+    fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], own: bool, out: &mut Vec<u8>) -> RunSelection {
         let picked = dispatch::pick(connection, run, id, own, out);
-        connection.local.own.traffic.gave(match picked {
-            Picked::All => run.entries.len(),
-            Picked::Written(count) => count,
+        connection.local.state.traffic.count_deliveries(match picked {
+            RunSelection::All => run.entries.len(),
+            RunSelection::Written(count) => count,
         });
         picked
     }
 }
 
 impl WithClient for Connection {
-    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R> {
-        self.session.borrow_mut().client.as_deref_mut().map(look)
+    fn with_client<R>(&self, access: impl FnOnce(&mut Client) -> R) -> Option<R> {
+        self.session.borrow_mut().client.as_deref_mut().map(access)
     }
 }

@@ -5,11 +5,11 @@ use wire_mqtt::{Connect, ReasonCode, Version};
 
 use crate::connection::Connection;
 use crate::error::CloseReason;
-use crate::publish::Summary;
+use crate::publish::PublishSummary;
 
 /// A client's options, kept during authentication and session lookup.
 #[derive(Clone)]
-pub(crate) struct Hello {
+pub(crate) struct ConnectOptions {
     pub(crate) version: Version,
     pub(crate) id: Box<str>,
     pub(crate) is_assigned: bool,
@@ -21,18 +21,21 @@ pub(crate) struct Hello {
     pub(crate) max_packet_bytes: usize,
     pub(crate) topic_alias_maximum: u16,
     pub(crate) will: Option<Will>,
-    pub(crate) will_summary: Option<Summary>,
-    pub(crate) shortened: Shortened,
+    pub(crate) will_summary: Option<PublishSummary>,
+    pub(crate) capped: CappedOptions,
 }
 
 /// The requested values that the server lowered, which CONNACK must report.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Shortened {
+pub(crate) struct CappedOptions {
     pub(crate) keep_alive: bool,
     pub(crate) expiry: bool,
 }
 
-pub(crate) fn hello(connection: &Connection, packet: &Connect<'_>) -> Result<Hello, CloseReason> {
+pub(crate) fn connect_options(
+    connection: &Connection,
+    packet: &Connect<'_>,
+) -> Result<ConnectOptions, CloseReason> {
     let config = connection.local.front.config.load();
     let is_v5 = packet.version == Version::V5;
     let is_assigned = packet.client_id.is_empty();
@@ -43,21 +46,26 @@ pub(crate) fn hello(connection: &Connection, packet: &Connect<'_>) -> Result<Hel
         true => assigned_id().into(),
         false => packet.client_id.into(),
     };
-    let wanted_s = match (is_v5, packet.clean_start) {
+    let requested_s = match (is_v5, packet.clean_start) {
         (true, _) => packet.session_expiry_s,
         (false, true) => 0,
         (false, false) => u32::MAX,
     };
-    let most = config.max_keep_alive_s;
-    let is_too_long = most > 0 && (packet.keep_alive_s == 0 || packet.keep_alive_s > most);
-    Ok(Hello {
+    let max_keep_alive_s = config.max_keep_alive_s;
+    let is_too_long =
+        max_keep_alive_s > 0 && (packet.keep_alive_s == 0 || packet.keep_alive_s > max_keep_alive_s);
+    Ok(ConnectOptions {
         version: packet.version,
         id,
         is_assigned,
         is_bridge: packet.is_bridge,
         clean_start: packet.clean_start,
-        keep_alive_s: if is_too_long { most } else { packet.keep_alive_s },
-        expiry_s: wanted_s.min(config.max_session_expiry_s),
+        keep_alive_s: if is_too_long {
+            max_keep_alive_s
+        } else {
+            packet.keep_alive_s
+        },
+        expiry_s: requested_s.min(config.max_session_expiry_s),
         receive_maximum: packet.receive_maximum.min(config.max_inflight),
         max_packet_bytes: match packet.max_packet_bytes {
             u32::MAX => usize::MAX,
@@ -68,10 +76,10 @@ pub(crate) fn hello(connection: &Connection, packet: &Connect<'_>) -> Result<Hel
         will_summary: packet
             .will
             .as_ref()
-            .map(|will| Summary::of(will.payload, will.properties)),
-        shortened: Shortened {
+            .map(|will| PublishSummary::of(will.payload, will.properties)),
+        capped: CappedOptions {
             keep_alive: is_too_long,
-            expiry: wanted_s > config.max_session_expiry_s,
+            expiry: requested_s > config.max_session_expiry_s,
         },
     })
 }

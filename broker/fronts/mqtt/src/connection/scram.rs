@@ -9,7 +9,7 @@ use wire_mqtt::{Auth, Connect, ReasonCode, encode};
 
 use crate::connection::authentication::{complete, endpoint, refused};
 use crate::connection::connect::admit;
-use crate::connection::options::Hello;
+use crate::connection::options::ConnectOptions;
 use crate::connection::{Connection, WithClient};
 use crate::error::CloseReason;
 
@@ -21,14 +21,14 @@ pub(crate) struct Scram {
 
 enum Stage {
     /// CONNECT did not include the client-first message.
-    Opening(Box<Hello>),
+    AwaitingFirstMessage(Box<ConnectOptions>),
     /// Waiting for the client's proof. The options are absent for re-authentication.
-    Proof(Box<ScramLogin>, Option<Box<Hello>>),
+    AwaitingProof(Box<ScramLogin>, Option<Box<ConnectOptions>>),
     /// The proof is being verified.
-    Checking,
+    Verifying,
     /// Authenticated. Holds the server-final message for CONNACK.
-    Proved(String),
-    In,
+    Verified(String),
+    Authenticated,
 }
 
 /// Handles a CONNECT that names an authentication method.
@@ -36,20 +36,26 @@ pub(crate) fn connect(
     connection: &Connection,
     conn: &Rc<Conn>,
     packet: &Connect<'_>,
-    hello: Hello,
+    connect_options: ConnectOptions,
 ) -> Result<(), CloseReason> {
     let front = &connection.local.front;
     let maps_certificates = endpoint(&front.config.load(), connection).maps_certificates();
     let mechanism = packet
         .authentication_method
-        .and_then(Mechanism::of)
+        .and_then(Mechanism::from_name)
         .filter(|mechanism| front.access.users().has_scram(*mechanism) && !maps_certificates)
         .ok_or_else(|| CloseReason::code(ReasonCode::BAD_AUTHENTICATION_METHOD))?;
-    let hello = Box::new(hello);
+    let connect_options = Box::new(connect_options);
     match packet.authentication_data {
-        Some(message) => open(connection, conn, mechanism, message, Some(hello)),
+        Some(message) => on_first_message(connection, conn, mechanism, message, Some(connect_options)),
         None => {
-            go_on(connection, conn, mechanism, "", Stage::Opening(hello));
+            send_continue(
+                connection,
+                conn,
+                mechanism,
+                "",
+                Stage::AwaitingFirstMessage(connect_options),
+            );
             Ok(())
         }
     }
@@ -59,19 +65,25 @@ pub(crate) fn auth(connection: &Connection, conn: &Rc<Conn>, packet: &Auth<'_>) 
     let scram = connection.session.borrow_mut().scram.take();
     let scram = scram.filter(|scram| scram.mechanism.name() == packet.method);
     let Some(scram) = scram else {
-        let why = "AUTH method does not match CONNECT";
-        return Err(CloseReason::told(ReasonCode::PROTOCOL_ERROR, why));
+        let text = "AUTH method does not match CONNECT";
+        return Err(CloseReason::with_text(ReasonCode::PROTOCOL_ERROR, text));
     };
     let mechanism = scram.mechanism;
     match (packet.code, scram.stage) {
-        (ReasonCode::CONTINUE_AUTHENTICATION, Stage::Opening(hello)) => {
-            open(connection, conn, mechanism, packet.data, Some(hello))
+        (ReasonCode::CONTINUE_AUTHENTICATION, Stage::AwaitingFirstMessage(connect_options)) => {
+            on_first_message(connection, conn, mechanism, packet.data, Some(connect_options))
         }
-        (ReasonCode::RE_AUTHENTICATE, Stage::In) => open(connection, conn, mechanism, packet.data, None),
-        (ReasonCode::CONTINUE_AUTHENTICATION, Stage::Proof(login, hello)) => {
-            prove(connection, conn, mechanism, (*login, packet.data), hello)
+        (ReasonCode::RE_AUTHENTICATE, Stage::Authenticated) => {
+            on_first_message(connection, conn, mechanism, packet.data, None)
         }
-        _ => Err(CloseReason::told(
+        (ReasonCode::CONTINUE_AUTHENTICATION, Stage::AwaitingProof(login, connect_options)) => verify_proof(
+            connection,
+            conn,
+            mechanism,
+            (*login, packet.data),
+            connect_options,
+        ),
+        _ => Err(CloseReason::with_text(
             ReasonCode::PROTOCOL_ERROR,
             "unexpected AUTH packet",
         )),
@@ -79,12 +91,12 @@ pub(crate) fn auth(connection: &Connection, conn: &Rc<Conn>, packet: &Auth<'_>) 
 }
 
 /// Answers the client-first message with the challenge.
-fn open(
+fn on_first_message(
     connection: &Connection,
     conn: &Rc<Conn>,
     mechanism: Mechanism,
     message: &[u8],
-    hello: Option<Box<Hello>>,
+    connect_options: Option<Box<ConnectOptions>>,
 ) -> Result<(), CloseReason> {
     let front = &connection.local.front;
     let connection_type = endpoint(&front.config.load(), connection).connection_type;
@@ -93,69 +105,80 @@ fn open(
         .begin_scram(&connection.label(conn), mechanism, message, connection_type)
     {
         Ok((login, challenge)) => {
-            let stage = Stage::Proof(Box::new(login), hello);
-            go_on(connection, conn, mechanism, &challenge, stage);
+            let stage = Stage::AwaitingProof(Box::new(login), connect_options);
+            send_continue(connection, conn, mechanism, &challenge, stage);
             Ok(())
         }
         Err(error) => Err(refused(connection, error)),
     }
 }
 
-fn go_on(connection: &Connection, conn: &Rc<Conn>, mechanism: Mechanism, message: &str, stage: Stage) {
-    enter(connection, mechanism, stage);
+fn send_continue(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    mechanism: Mechanism,
+    message: &str,
+    stage: Stage,
+) {
+    set_stage(connection, mechanism, stage);
     let code = ReasonCode::CONTINUE_AUTHENTICATION;
     connection.local.worker.enqueue(conn, |out| {
         encode::auth(out, code, mechanism.name(), message.as_bytes());
     });
 }
 
-fn enter(connection: &Connection, mechanism: Mechanism, stage: Stage) {
+fn set_stage(connection: &Connection, mechanism: Mechanism, stage: Stage) {
     connection.session.borrow_mut().scram = Some(Box::new(Scram { mechanism, stage }));
 }
 
-fn prove(
+fn verify_proof(
     connection: &Connection,
     conn: &Rc<Conn>,
     mechanism: Mechanism,
     (login, message): (ScramLogin, &[u8]),
-    hello: Option<Box<Hello>>,
+    connect_options: Option<Box<ConnectOptions>>,
 ) -> Result<(), CloseReason> {
-    enter(connection, mechanism, Stage::Checking);
+    set_stage(connection, mechanism, Stage::Verifying);
     let access = &connection.local.front.access;
     let login = access.finish_scram(&connection.label(conn), login, message);
     complete(connection, conn, login, move |connection, conn, accepted| {
-        proved(connection, conn, mechanism, accepted, hello)
+        on_verified(connection, conn, mechanism, accepted, connect_options)
     })
 }
 
-fn proved(
+fn on_verified(
     connection: &Connection,
     conn: &Rc<Conn>,
     mechanism: Mechanism,
-    (principal, answer): (Principal, String),
-    hello: Option<Box<Hello>>,
+    (principal, server_final): (Principal, String),
+    connect_options: Option<Box<ConnectOptions>>,
 ) -> Result<(), CloseReason> {
-    if let Some(hello) = hello {
-        enter(connection, mechanism, Stage::Proved(answer));
-        return admit(connection, conn, *hello, principal);
+    if let Some(connect_options) = connect_options {
+        set_stage(connection, mechanism, Stage::Verified(server_final));
+        return admit(connection, conn, *connect_options, principal);
     }
     if connection.with_client(|client| client.principal.user() == principal.user()) != Some(true) {
-        let why = "re-authentication cannot change the user";
-        return Err(CloseReason::told(ReasonCode::NOT_AUTHORIZED, why));
+        let text = "re-authentication cannot change the user";
+        return Err(CloseReason::with_text(ReasonCode::NOT_AUTHORIZED, text));
     }
-    enter(connection, mechanism, Stage::In);
+    set_stage(connection, mechanism, Stage::Authenticated);
     connection.local.worker.enqueue(conn, |out| {
-        encode::auth(out, ReasonCode::SUCCESS, mechanism.name(), answer.as_bytes());
+        encode::auth(
+            out,
+            ReasonCode::SUCCESS,
+            mechanism.name(),
+            server_final.as_bytes(),
+        );
     });
     Ok(())
 }
 
 /// Takes the method name and the server's proof, for CONNACK.
-pub(crate) fn welcome(connection: &Connection) -> Option<(&'static str, String)> {
+pub(crate) fn take_connack_data(connection: &Connection) -> Option<(&'static str, String)> {
     let mut session = connection.session.borrow_mut();
     let scram = session.scram.as_deref_mut()?;
-    match std::mem::replace(&mut scram.stage, Stage::In) {
-        Stage::Proved(answer) => Some((scram.mechanism.name(), answer)),
+    match std::mem::replace(&mut scram.stage, Stage::Authenticated) {
+        Stage::Verified(server_final) => Some((scram.mechanism.name(), server_final)),
         _ => None,
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mainstem_core::account::AccountId;
 use mainstem_mqtt_store::Connections;
 use mainstem_mqtt_store::message::Message;
-use mainstem_mqtt_store::outcomes::Told;
+use mainstem_mqtt_store::outcomes::TicketOutcome;
 use wire_mqtt::ReasonCode;
 
 use crate::connection::{Local, dispatch};
@@ -18,28 +18,30 @@ pub struct WorkerConnections;
 impl Connections for WorkerConnections {
     fn hand_out(&self, account: AccountId, messages: &[Arc<Message>], next: u64) {
         if let Some(local) = Local::current() {
-            feed::hand_out(&local, account, messages, next);
+            feed::deliver_on_worker(&local, account, messages, next);
         }
     }
 
-    fn told(&self, told: &[Told]) {
+    fn on_outcomes(&self, outcomes: &[TicketOutcome]) {
         if let Some(local) = Local::current() {
-            dispatch::told(&local, told);
-            local.own.batch.borrow_mut().send();
+            dispatch::on_publish_outcomes(&local, outcomes);
+            local.state.batch.borrow_mut().send();
             local.worker.finish_batch();
         }
     }
 
     fn hand_over(&self, conn: u64) {
         if let Some(pair) = Local::current().and_then(|local| local.pair(conn)) {
-            pair.connection
-                .close(CloseReason::told(ReasonCode::SESSION_TAKEN_OVER, HANDED_OVER));
+            pair.connection.close(CloseReason::with_text(
+                ReasonCode::SESSION_TAKEN_OVER,
+                HANDED_OVER,
+            ));
         }
     }
 
-    fn tend(&self, is_new: bool) {
+    fn tend(&self, reset_requests: bool) {
         if let Some(local) = Local::current() {
-            shared::tend(&local, is_new);
+            shared::refresh_members(&local, reset_requests);
         }
     }
 }

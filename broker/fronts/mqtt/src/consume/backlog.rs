@@ -12,92 +12,96 @@ use wire_mqtt::QoS;
 
 use crate::connection::{Connection, Local, WithClient};
 use crate::consume::filter_index::FilterIndex;
-use crate::consume::message::Way;
-use crate::consume::outbox::{State, pump};
+use crate::consume::message::DeliveryOptions;
+use crate::consume::outbox::{FeedState, pump};
 use crate::session::client::Client;
 
 /// Delay before retrying a failed read.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Starts reading the next part of the client's backlog.
 pub(crate) fn read(connection: &Connection, conn: &Rc<Conn>) {
     let Some(store) = connection.local.front.store() else {
         return;
     };
-    let asked = connection.with_client(|client| {
+    let query = connection.with_client(|client| {
         let filters: Vec<Vec<u8>> = client
-            .stored_filters()
+            .stream_subscriptions()
             .flat_map(|stored| stored.filters)
             .collect();
-        let is_wanted = !filters.is_empty();
-        client.outbox.state = if is_wanted { State::Reading } else { State::Idle };
-        let shelf = client.shelf.clone().filter(|_| is_wanted)?;
-        Some((shelf, filters, client.outbox.cursor))
+        let has_filters = !filters.is_empty();
+        client.outbox.state = if has_filters {
+            FeedState::Reading
+        } else {
+            FeedState::Idle
+        };
+        let account_streams = client.account_streams.clone().filter(|_| has_filters)?;
+        Some((account_streams, filters, client.outbox.cursor))
     });
-    let Some((shelf, filters, cursor)) = asked.flatten() else {
+    let Some((account_streams, filters, cursor)) = query.flatten() else {
         return;
     };
     let (worker, conn) = (connection.local.worker.index(), conn.id());
-    let most = connection.local.front.config.load().max_queued;
+    let max = connection.local.front.config.load().max_queued;
     store.clone().runtime.spawn(async move {
         let (found, next) = loop {
-            match store.messages(&shelf, &filters, cursor, most).await {
+            match store.messages(&account_streams, &filters, cursor, max).await {
                 Ok(found) => break found,
                 Err(Error::StreamNotFound) => return,
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
         store.node.call(worker, move |worker| {
             if let Some(local) = Local::current()
                 && let Some(pair) = local.pair(conn)
             {
-                take_read(&pair.connection, &pair.conn, found, next);
-                local.own.batch.borrow_mut().send();
+                on_read(&pair.connection, &pair.conn, found, next);
+                local.state.batch.borrow_mut().send();
                 worker.finish_batch();
             }
         });
     });
 }
 
-fn take_read(connection: &Connection, conn: &Rc<Conn>, found: Vec<Message>, next: u64) {
+fn on_read(connection: &Connection, conn: &Rc<Conn>, found: Vec<Message>, next: u64) {
     connection.with_client(|client| {
         if std::mem::take(&mut client.outbox.is_outdated) {
-            client.outbox.state = State::Behind;
+            client.outbox.state = FeedState::Behind;
             return;
         }
         let position = {
-            let interests = connection.local.own.interests.borrow();
+            let interests = connection.local.state.interests.borrow();
             let interest = interests.get(&client.principal.account().id);
             interest.map_or(0, |interest| interest.position)
         };
-        let filters: Vec<_> = client.stored_filters().collect();
+        let filters: Vec<_> = client.stream_subscriptions().collect();
         let index = FilterIndex::new(filters.iter().map(|stored| &stored.filters));
-        let ways = found
+        let deliveries = found
             .iter()
-            .map(|message| client.way_of(message, &filters, &index));
-        let ways: Vec<Option<Way>> = ways.collect();
+            .map(|message| client.delivery_options(message, &filters, &index));
+        let deliveries: Vec<Option<DeliveryOptions>> = deliveries.collect();
         let outbox = &mut client.outbox;
-        for (message, way) in found.into_iter().zip(ways) {
-            if let Some(way) = way {
-                outbox.queue.push_back((Arc::new(message), way));
+        for (message, delivery) in found.into_iter().zip(deliveries) {
+            if let Some(delivery) = delivery {
+                outbox.queue.push_back((Arc::new(message), delivery));
             }
         }
         outbox.cursor = next;
         // If the read has caught up with the feed, all later messages will still be offered live.
         outbox.state = if next >= position {
-            State::Live
+            FeedState::Live
         } else {
-            State::Behind
+            FeedState::Behind
         };
-        if outbox.state == State::Live {
-            outbox.begun.clear();
+        if outbox.state == FeedState::Live {
+            outbox.new_subscriptions.clear();
         }
     });
     pump(connection, conn);
 }
 
 /// An unshared QoS 1 or 2 subscription, which receives its messages from the stream.
-pub(crate) struct Stored {
+pub(crate) struct StreamSubscription {
     /// Its subject filters.
     pub(crate) filters: Vec<Vec<u8>>,
     options: Options,
@@ -107,7 +111,7 @@ pub(crate) struct Stored {
 
 impl Client {
     /// The subscriptions that receive their messages from the stream.
-    pub(crate) fn stored_filters(&self) -> impl Iterator<Item = Stored> {
+    pub(crate) fn stream_subscriptions(&self) -> impl Iterator<Item = StreamSubscription> {
         let stored = self
             .subscriptions
             .iter()
@@ -116,29 +120,42 @@ impl Client {
             let subjects = options
                 .subjects(filter)
                 .filter(|subjects| subjects.group.is_none())?;
-            Some(Stored {
+            Some(StreamSubscription {
                 filters: subjects.filters,
                 options: *options,
-                since: self.outbox.begun.get(filter).copied().unwrap_or_default(),
+                since: self
+                    .outbox
+                    .new_subscriptions
+                    .get(filter)
+                    .copied()
+                    .unwrap_or_default(),
             })
         })
     }
 
     /// The delivery options for a message read from the stream, or `None` if no subscription matches it any more.
-    fn way_of(&self, message: &Message, subscriptions: &[Stored], index: &FilterIndex) -> Option<Way> {
-        let is_special = message.subject.first() == Some(&b'$');
-        let is_own = message.publisher == Some(self.mark());
-        let mut way: Option<Way> = None;
+    fn delivery_options(
+        &self,
+        message: &Message,
+        subscriptions: &[StreamSubscription],
+        index: &FilterIndex,
+    ) -> Option<DeliveryOptions> {
+        let is_dollar_subject = message.subject.first() == Some(&b'$');
+        let is_own = message.publisher == Some(self.publisher_mark());
+        let mut delivery: Option<DeliveryOptions> = None;
         for position in index.matching(&message.subject) {
-            let Stored { options, since, .. } = subscriptions[position];
-            if message.seq <= since || (is_own && options.no_local) || (is_special && options.is_wild) {
+            let StreamSubscription { options, since, .. } = subscriptions[position];
+            if message.seq <= since
+                || (is_own && options.no_local)
+                || (is_dollar_subject && options.starts_with_wildcard)
+            {
                 continue;
             }
-            match &mut way {
-                Some(way) => way.widen(message, options),
-                None => way = Some(Way::new(message, options)),
+            match &mut delivery {
+                Some(delivery) => delivery.add_subscription(message, options),
+                None => delivery = Some(DeliveryOptions::new(message, options)),
             }
         }
-        way
+        delivery
     }
 }

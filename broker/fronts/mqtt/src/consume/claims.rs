@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use mainstem_core::Conn;
 use mainstem_mqtt_store::claims::{ID_PREFIX, SUBJECT};
-use mainstem_mqtt_store::message::{OF_SHARED, now_ms};
-use mainstem_mqtt_store::store::{Known, MESSAGES, Shelf, Store, session_subject};
+use mainstem_mqtt_store::message::{SHARED_FLAG, now_ms};
+use mainstem_mqtt_store::store::{AccountStreams, MESSAGES, Store, StoredSession, session_subject};
 use mainstem_routing::is_transient;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::{AckKind, Error};
@@ -20,8 +20,8 @@ use wire_mqtt::QoS;
 
 use crate::connection::{Connection, WithClient, spawn_then};
 use crate::consume::outbox;
-use crate::consume::shared::{self, Held};
-use crate::session::persistence::{self, After};
+use crate::consume::shared::{self, SharedDelivery};
+use crate::session::persistence::{self, AfterSave};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -50,9 +50,9 @@ impl Claim {
         }
     }
 
-    async fn decide(mut self, store: &Store, shelf: &Shelf) -> Outcome {
+    async fn decide(mut self, store: &Store, account_streams: &AccountStreams) -> Outcome {
         loop {
-            match self.attempt(store, shelf).await {
+            match self.attempt(store, account_streams).await {
                 Err(error) if is_transient(&error) => self.is_repeated = true,
                 outcome => return outcome.unwrap_or(Outcome::Unchecked),
             }
@@ -60,8 +60,8 @@ impl Claim {
         }
     }
 
-    async fn attempt(&self, store: &Store, shelf: &Shelf) -> Result<Outcome, Error> {
-        if store.streams.level_5().await?.is_none() {
+    async fn attempt(&self, store: &Store, account_streams: &AccountStreams) -> Result<Outcome, Error> {
+        if store.streams.require_format_5().await?.is_none() {
             return Ok(Outcome::Unchecked);
         }
         let subject = [MESSAGES.prefix, SUBJECT].concat();
@@ -75,7 +75,7 @@ impl Claim {
             };
             let stored = store
                 .publish(
-                    &shelf.messages,
+                    &account_streams.messages,
                     subject.as_bytes(),
                     (b"", &self.owner),
                     conditions,
@@ -85,8 +85,10 @@ impl Claim {
                 return Ok(Outcome::Won(stored.seq));
             }
             // A replica that is behind may still have a withdrawn claim.
-            store.end_of(&shelf.account.name, &MESSAGES).await?;
-            match store.message(&shelf.account.name, stored.seq).await? {
+            store
+                .last_seq_of(&account_streams.account.name, &MESSAGES)
+                .await?;
+            match store.message(&account_streams.account.name, stored.seq).await? {
                 Some(claim) if self.is_repeated && claim.payload == self.owner => {
                     return Ok(Outcome::Won(stored.seq));
                 }
@@ -102,13 +104,13 @@ impl Claim {
 pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) -> bool {
     let found = connection.with_client(|client| {
         let shares = client.shares.as_mut()?;
-        let deliveries: Vec<(u16, Held)> = client
+        let deliveries: Vec<(u16, SharedDelivery)> = client
             .saved
             .waiting()?
             .iter()
             .filter_map(|after| match after {
-                After::Deliver { way, id, .. } if way.qos == QoS::ExactlyOnce => {
-                    Some((*id, way.share.as_deref()?.clone()))
+                AfterSave::Deliver { delivery, id, .. } if delivery.qos == QoS::ExactlyOnce => {
+                    Some((*id, delivery.share.as_deref()?.clone()))
                 }
                 _ => None,
             })
@@ -119,19 +121,31 @@ pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) -> bool {
             deliveries,
             client.id.clone(),
             client.expiry_s > 0,
-            client.shelf.clone()?,
+            client.account_streams.clone()?,
             connection.local.front.store()?,
         ))
     });
-    let Some((deliveries, client_id, is_persistent, shelf, store)) = found.flatten() else {
+    let Some((deliveries, client_id, is_persistent, account_streams, store)) = found.flatten() else {
         return false;
     };
     let mut claims = JoinSet::new();
-    for (id, held) in deliveries {
-        let claim = Claim::new(&held.consumer, held.seq, &client_id, id, false);
-        let (own_store, shelf) = (Arc::clone(&store), Arc::clone(&shelf));
+    for (id, shared_delivery) in deliveries {
+        let claim = Claim::new(
+            &shared_delivery.consumer,
+            shared_delivery.seq,
+            &client_id,
+            id,
+            false,
+        );
+        let (own_store, account_streams) = (Arc::clone(&store), Arc::clone(&account_streams));
         claims.spawn_on(
-            async move { (id, held, claim.decide(&own_store, &shelf).await) },
+            async move {
+                (
+                    id,
+                    shared_delivery,
+                    claim.decide(&own_store, &account_streams).await,
+                )
+            },
             &store.runtime,
         );
     }
@@ -142,11 +156,11 @@ pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) -> bool {
         move |open, decided| match open {
             Some((connection, conn)) => deliver(connection, conn, &decided),
             None => {
-                for (_, held, outcome) in decided {
+                for (_, shared_delivery, outcome) in decided {
                     store.runtime.spawn(abandon(
                         Arc::clone(&store),
-                        Arc::clone(&shelf),
-                        held,
+                        Arc::clone(&account_streams),
+                        shared_delivery,
                         outcome,
                         is_persistent,
                     ));
@@ -157,15 +171,15 @@ pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) -> bool {
     true
 }
 
-fn deliver(connection: &Connection, conn: &Rc<Conn>, decided: &[(u16, Held, Outcome)]) {
+fn deliver(connection: &Connection, conn: &Rc<Conn>, decided: &[(u16, SharedDelivery, Outcome)]) {
     for (lost, ..) in decided.iter().filter(|(.., outcome)| *outcome == Outcome::Lost) {
         connection.with_client(|client| {
-            client.outbox.open.retain(|open| open.id != *lost);
+            client.outbox.in_flight.retain(|open| open.id != *lost);
             if let Some(waiting) = client.saved.waiting() {
-                waiting.retain(|after| !matches!(after, After::Deliver { id, .. } if id == lost));
+                waiting.retain(|after| !matches!(after, AfterSave::Deliver { id, .. } if id == lost));
             }
         });
-        shared::done(connection, *lost);
+        shared::acknowledge(connection, *lost);
     }
     connection.with_client(|client| client.shares.as_mut().map(|shares| shares.claiming.clear()));
     persistence::complete(connection, conn);
@@ -173,10 +187,16 @@ fn deliver(connection: &Connection, conn: &Rc<Conn>, decided: &[(u16, Held, Outc
 }
 
 /// The connection closed before the message was sent. A persistent session keeps it; a temporary one returns it to the group.
-async fn abandon(store: Arc<Store>, shelf: Arc<Shelf>, held: Held, outcome: Outcome, is_persistent: bool) {
+async fn abandon(
+    store: Arc<Store>,
+    account_streams: Arc<AccountStreams>,
+    shared_delivery: SharedDelivery,
+    outcome: Outcome,
+    is_persistent: bool,
+) {
     if let (Outcome::Won(seq), false) = (outcome, is_persistent) {
         while store
-            .try_remove(&shelf.account.name, &MESSAGES, seq)
+            .try_remove(&account_streams.account.name, &MESSAGES, seq)
             .await
             .is_err_and(|error| is_transient(&error))
         {
@@ -188,7 +208,7 @@ async fn abandon(store: Arc<Store>, shelf: Arc<Shelf>, held: Held, outcome: Outc
     } else {
         AckKind::Nak { delay_ns: 0 }
     };
-    shared::say(&store, &shelf.messages, &held, kind);
+    shared::send_ack(&store, &account_streams.messages, &shared_delivery, kind);
 }
 
 /// Removes the deliveries of a resumed session that another member has claimed.
@@ -197,27 +217,37 @@ async fn abandon(store: Arc<Store>, shelf: Arc<Shelf>, held: Held, outcome: Outc
 /// claim made here, the message would belong to a session that no longer has it. So the record is first detached from that connection.
 pub(crate) async fn resume(
     store: &Arc<Store>,
-    shelf: &Arc<Shelf>,
+    account_streams: &Arc<AccountStreams>,
     client_id: &str,
-    known: &mut Known,
+    stored_session: &mut StoredSession,
 ) -> Result<(), Error> {
-    if known.record.attached != 0 && !known.record.extension.claims.is_empty() {
-        known.record.attached = 0;
-        known.record.detached_ms = now_ms();
+    if stored_session.record.attached_process != 0 && !stored_session.record.extension.claims.is_empty() {
+        stored_session.record.attached_process = 0;
+        stored_session.record.detached_ms = now_ms();
         let subject = session_subject(client_id);
-        known.seq = store.rewrite(shelf, (&subject, known.seq), &known.record).await?;
+        stored_session.seq = store
+            .rewrite(
+                account_streams,
+                (&subject, stored_session.seq),
+                &stored_session.record,
+            )
+            .await?;
     }
     let mut claims = JoinSet::new();
-    for (id, consumer) in &known.record.extension.claims {
-        if let Some((open, _)) = known.open.iter().find(|(open, _)| open.id == *id) {
-            let claim = Claim::new(consumer, open.seq & !OF_SHARED, client_id, *id, true);
-            let (id, store, shelf) = (*id, Arc::clone(store), Arc::clone(shelf));
-            claims.spawn(async move { (id, claim.decide(&store, &shelf).await) });
+    for (id, consumer) in &stored_session.record.extension.claims {
+        if let Some((open, _)) = stored_session
+            .redeliveries
+            .iter()
+            .find(|(open, _)| open.id == *id)
+        {
+            let claim = Claim::new(consumer, open.seq & !SHARED_FLAG, client_id, *id, true);
+            let (id, store, account_streams) = (*id, Arc::clone(store), Arc::clone(account_streams));
+            claims.spawn(async move { (id, claim.decide(&store, &account_streams).await) });
         }
     }
     let decided = claims.join_all().await;
-    known
-        .open
+    stored_session
+        .redeliveries
         .retain(|(open, _)| !decided.contains(&(open.id, Outcome::Lost)));
     Ok(())
 }

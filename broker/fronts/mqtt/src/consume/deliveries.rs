@@ -2,33 +2,33 @@
 
 use std::sync::Arc;
 
-use mainstem_core::{Gate, Injection, Node};
-use mainstem_streams::{Delivery, Room, Status, Target};
+use mainstem_core::{BackpressureGate, Injection, Node};
+use mainstem_streams::{Delivery, DeliveryCapacity, Status, Target};
 
-use crate::consume::pulls::request_of;
+use crate::consume::pulls::request_id;
 use crate::consume::shared;
 
 pub struct SharedDeliveries {
     node: Arc<Node>,
     /// Backpressure gate, closed while members of shared subscriptions are behind.
-    gate: Arc<Gate>,
+    gate: Arc<BackpressureGate>,
 }
 
 impl SharedDeliveries {
     pub fn new(node: &Arc<Node>) -> Self {
         Self {
             node: Arc::clone(node),
-            gate: Gate::new(),
+            gate: BackpressureGate::new(),
         }
     }
 
     /// Whether the subject is the inbox of a shared subscription's member.
     pub fn is_share(subject: &[u8]) -> bool {
-        subject.starts_with(shared::INBOX.as_bytes())
+        subject.starts_with(shared::INBOX_PREFIX.as_bytes())
     }
 
     /// Implements [`StreamEvents::deliver`](mainstem_streams::StreamEvents::deliver) for members of shared subscriptions.
-    pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> Room {
+    pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
         let account = self.node.accounts.get_or_create(&to.account);
         let mut injection = Injection::new(&account).gated(&self.gate);
         for delivery in deliveries {
@@ -37,9 +37,9 @@ impl SharedDeliveries {
                 delivery.timestamp_ns,
                 delivery.consumer_seq,
                 delivery.delivered,
-                request_of(&to.subject),
+                request_id(&to.subject),
             ];
-            let (subject, reply) = (delivery.subject, shared::handle_of(numbers));
+            let (subject, reply) = (delivery.subject, shared::encode_reply(numbers));
             injection.push(
                 &to.subject,
                 subject,
@@ -49,22 +49,22 @@ impl SharedDeliveries {
             );
         }
         match self.node.inject(injection).full || !self.gate.is_open() {
-            true => Room::Full,
-            false => Room::More,
+            true => DeliveryCapacity::Full,
+            false => DeliveryCapacity::Available,
         }
     }
 
     /// Implements [`StreamEvents::status`](mainstem_streams::StreamEvents::status) for members of shared subscriptions. All but
     /// heartbeats and flow control end the pull request.
     pub fn status(&self, to: &Target, status: &Status) {
-        let word = match status {
+        let reply = match status {
             Status::Heartbeat { .. } | Status::FlowControl { .. } => return,
-            Status::NoConsumer { .. } | Status::ConsumerDeleted => shared::GONE,
-            _ => shared::AGAIN,
+            Status::NoConsumer { .. } | Status::ConsumerDeleted => shared::CONSUMER_MISSING,
+            _ => shared::REQUEST_ENDED,
         };
         let account = self.node.accounts.get_or_create(&to.account);
         let mut injection = Injection::new(&account);
-        injection.push(&to.subject, &to.subject, word, b"", b"");
+        injection.push(&to.subject, &to.subject, reply, b"", b"");
         self.node.inject(injection);
     }
 }

@@ -16,7 +16,7 @@ pub(crate) struct PublishEncoder(Version);
 pub(crate) static V3: PublishEncoder = PublishEncoder(Version::V3_1_1);
 pub(crate) static V5: PublishEncoder = PublishEncoder(Version::V5);
 
-pub(crate) fn of(version: Version) -> &'static PublishEncoder {
+pub(crate) fn for_version(version: Version) -> &'static PublishEncoder {
     match version {
         Version::V5 => &V5,
         _ => &V3,
@@ -39,23 +39,23 @@ fn with_topic<R>(subject: &[u8], write: impl FnOnce(&[u8]) -> R) -> Option<R> {
 impl PublishEncoder {
     /// Writes one message, using a topic alias if possible. Returns false, and writes nothing, if it has no topic or exceeds
     /// `max_bytes`.
-    pub(crate) fn one(
+    pub(crate) fn write_one(
         &self,
         out: &mut Vec<u8>,
         (run, entry): (&Run<'_>, &Entry),
         id: &[u8],
         aliases: &mut Aliases,
-        most: usize,
+        max_bytes: usize,
     ) -> bool {
         let before = out.len();
         with_topic(run.subject, |topic| {
-            let alias = aliases.of(topic);
-            self.put_head(out, run, entry, (topic, alias), Options::of_id(id));
+            let alias = aliases.assign(topic);
+            self.put_head(out, run, entry, (topic, alias), Options::from_id(id));
             out.extend_from_slice(&run.body(entry)[entry.header_len as usize..]);
-            let fits = out.len() - before <= most;
+            let fits = out.len() - before <= max_bytes;
             if !fits {
                 out.truncate(before);
-                aliases.take_back(topic, alias);
+                aliases.roll_back(topic, alias);
             }
             fits
         })
@@ -99,7 +99,7 @@ impl PublishEncoder {
 
 impl Encoder for PublishEncoder {
     fn run(&self, out: &mut Vec<u8>, run: &Run<'_>, id: &[u8]) {
-        let options = Options::of_id(id);
+        let options = Options::from_id(id);
         with_topic(run.subject, |topic| {
             for entry in run.entries {
                 self.put_head(out, run, entry, (topic, Alias::None), options);
@@ -109,7 +109,7 @@ impl Encoder for PublishEncoder {
     }
 
     fn head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &[u8]) -> usize {
-        let options = Options::of_id(id);
+        let options = Options::from_id(id);
         let written = with_topic(run.subject, |topic| {
             self.put_head(out, run, entry, (topic, Alias::None), options)
         });

@@ -11,7 +11,7 @@ use mainstem_mqtt_store::message::Message;
 use mainstem_mqtt_store::subscription::Options;
 
 use crate::connection::Local;
-use crate::consume::message::Way;
+use crate::consume::message::DeliveryOptions;
 use crate::consume::outbox;
 
 /// The stream subscriptions of one account's sessions on one worker.
@@ -36,8 +36,8 @@ struct Target {
 }
 
 impl Target {
-    fn is(&self, conn: u64, is_above: bool) -> bool {
-        self.conn == conn && self.options.is_above == is_above
+    fn is_entry_of(&self, conn: u64, is_parent_level: bool) -> bool {
+        self.conn == conn && self.options.is_parent_level == is_parent_level
     }
 }
 
@@ -50,7 +50,9 @@ impl Value for Targets {
 impl Interest {
     pub(crate) fn add(&mut self, filter: &[u8], (conn, client): (u64, u32), options: Options, since: u64) {
         self.trie.update(filter, |targets| {
-            targets.0.retain(|target| !target.is(conn, options.is_above));
+            targets
+                .0
+                .retain(|target| !target.is_entry_of(conn, options.is_parent_level));
             targets.0.push(Target {
                 conn,
                 client,
@@ -60,34 +62,39 @@ impl Interest {
         });
     }
 
-    pub(crate) fn remove(&mut self, filter: &[u8], conn: u64, is_above: bool) {
+    pub(crate) fn remove(&mut self, filter: &[u8], conn: u64, is_parent_level: bool) {
         self.trie.update(filter, |targets| {
-            targets.0.retain(|target| !target.is(conn, is_above));
+            targets
+                .0
+                .retain(|target| !target.is_entry_of(conn, is_parent_level));
         });
     }
 
     /// Returns the connections that receive a message: one entry each, with the highest QoS of its matching subscriptions.
-    fn targets(&self, message: &Message) -> Vec<(u64, Way)> {
-        let is_special = message.subject.first() == Some(&b'$');
-        let mut found: Vec<(u64, Way)> = Vec::new();
+    fn targets(&self, message: &Message) -> Vec<(u64, DeliveryOptions)> {
+        let is_dollar_subject = message.subject.first() == Some(&b'$');
+        let mut found: Vec<(u64, DeliveryOptions)> = Vec::new();
         let mut may_repeat = false;
         self.trie.visit(&message.subject, &mut |targets| {
             // A client's `a` and `a/#` both have an entry at `a`.
-            may_repeat |= !found.is_empty() || targets.0.iter().any(|target| target.options.is_above);
+            may_repeat |= !found.is_empty() || targets.0.iter().any(|target| target.options.is_parent_level);
             for target in &targets.0 {
                 let is_own = target.options.no_local && message.publisher == Some(target.client);
-                if is_own || (is_special && target.options.is_wild) || message.seq <= target.since {
+                if is_own
+                    || (is_dollar_subject && target.options.starts_with_wildcard)
+                    || message.seq <= target.since
+                {
                     continue;
                 }
-                found.push((target.conn, Way::new(message, target.options)));
+                found.push((target.conn, DeliveryOptions::new(message, target.options)));
             }
         });
         if may_repeat {
             found.sort_by_key(|(conn, _)| *conn);
-            found.dedup_by(|(conn, way), (first, widest)| {
+            found.dedup_by(|(conn, delivery), (first, merged)| {
                 let is_same = conn == first;
                 if is_same {
-                    widest.join(std::mem::take(way));
+                    merged.merge(std::mem::take(delivery));
                 }
                 is_same
             });
@@ -96,7 +103,7 @@ impl Interest {
     }
 }
 
-impl Way {
+impl DeliveryOptions {
     pub(crate) fn new(message: &Message, options: Options) -> Self {
         let id = options.subscription_id;
         Self {
@@ -108,11 +115,11 @@ impl Way {
         }
     }
 
-    pub(crate) fn widen(&mut self, message: &Message, options: Options) {
-        self.join(Self::new(message, options));
+    pub(crate) fn add_subscription(&mut self, message: &Message, options: Options) {
+        self.merge(Self::new(message, options));
     }
 
-    fn join(&mut self, other: Self) {
+    fn merge(&mut self, other: Self) {
         self.qos = self.qos.max(other.qos);
         self.retain |= other.retain;
         self.subscription_ids.extend(other.subscription_ids);
@@ -124,25 +131,25 @@ pub(crate) type Interests = RefCell<HashMap<AccountId, Interest>>;
 
 /// Offers messages to this worker's sessions, and advances its position to `next`. It advances even without subscribers, because
 /// new subscriptions start there.
-pub(crate) fn hand_out(local: &Rc<Local>, account: AccountId, messages: &[Arc<Message>], next: u64) {
+pub(crate) fn deliver_on_worker(local: &Rc<Local>, account: AccountId, messages: &[Arc<Message>], next: u64) {
     for message in messages {
-        let targets = match local.own.interests.borrow().get(&account) {
+        let targets = match local.state.interests.borrow().get(&account) {
             Some(interest) => interest.targets(message),
             None => break,
         };
-        for (conn, way) in targets {
+        for (conn, delivery) in targets {
             if let Some(pair) = local.pair(conn) {
-                outbox::offer(&pair.connection, &pair.conn, message, way);
+                outbox::offer(&pair.connection, &pair.conn, message, delivery);
             }
         }
     }
     local
-        .own
+        .state
         .interests
         .borrow_mut()
         .entry(account)
         .or_default()
         .position = next;
-    local.own.batch.borrow_mut().send();
+    local.state.batch.borrow_mut().send();
     local.worker.finish_batch();
 }

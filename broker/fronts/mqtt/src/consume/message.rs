@@ -6,17 +6,17 @@ use mainstem_core::auth::Principal;
 use mainstem_mqtt_store::message::{Message, Undeliverable, now_ms};
 use wire_mqtt::{Property, QoS, Version, encode};
 
-use crate::consume::shared::Held;
+use crate::consume::shared::SharedDelivery;
 use crate::session::client::Alias;
 
 /// The options with which a message is delivered to one client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Way {
+pub(crate) struct DeliveryOptions {
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
     pub(crate) subscription_ids: Vec<u32>,
     /// Set for a shared subscription's message, which must be acknowledged to the group's consumer.
-    pub(crate) share: Option<Box<Held>>,
+    pub(crate) share: Option<Box<SharedDelivery>>,
     /// The share name, which permissions treat as a queue group.
     pub(crate) group: Option<Arc<[u8]>>,
 }
@@ -28,7 +28,7 @@ pub(crate) trait Encode {
         principal: &Principal,
         out: &mut Vec<u8>,
         format: (Version, Alias),
-        way: &Way,
+        delivery: &DeliveryOptions,
         packet: (u16, bool),
     ) -> Result<(), Undeliverable>;
 }
@@ -39,21 +39,21 @@ impl Encode for Message {
         principal: &Principal,
         out: &mut Vec<u8>,
         (version, alias): (Version, Alias),
-        way: &Way,
+        delivery: &DeliveryOptions,
         (id, dup): (u16, bool),
     ) -> Result<(), Undeliverable> {
-        self.check(principal, way.group.as_deref())?;
+        self.check(principal, delivery.group.as_deref())?;
         let head = encode::Head {
             dup,
-            qos: way.qos,
-            retain: way.retain,
+            qos: delivery.qos,
+            retain: delivery.retain,
             topic: alias.topic(&self.topic),
             id,
         };
         let mut properties = Vec::new();
         alias.encode(&mut properties);
         if version == Version::V5 {
-            for &id in &way.subscription_ids {
+            for &id in &delivery.subscription_ids {
                 encode::subscription_id(&mut properties, id);
             }
             if let Some(at_ms) = self.expires_at_ms {

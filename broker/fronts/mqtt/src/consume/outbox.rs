@@ -7,48 +7,48 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
-use mainstem_mqtt_store::message::{Message, OF_SHARED, Undeliverable, is_of_log};
-use mainstem_mqtt_store::record::Open;
-use mainstem_mqtt_store::store::Again;
+use mainstem_mqtt_store::message::{Message, SHARED_FLAG, Undeliverable, is_cursor_seq};
+use mainstem_mqtt_store::record::InFlightDelivery;
+use mainstem_mqtt_store::store::Redelivery;
 use wire_mqtt::{QoS, ReasonCode, encode};
 
 use crate::connection::{Connection, WithClient};
 use crate::consume::filter_index::FilterIndex;
+use crate::consume::message::DeliveryOptions;
 use crate::consume::message::Encode;
-use crate::consume::message::Way;
-use crate::consume::shared::{self, Held};
+use crate::consume::shared::{self, SharedDelivery};
 use crate::consume::{backlog, retained};
 use crate::front::count;
 use crate::session::client::Client;
-use crate::session::persistence::{self, After};
+use crate::session::persistence::{self, AfterSave};
 
 /// The session is saved after this many acknowledgements, which bounds the redeliveries after a crash.
-const UNSAVED: u32 = 64;
+const MAX_UNSAVED_ACKS: u32 = 64;
 /// Delay after which a smaller number of acknowledgements is saved.
 const SAVE_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Outbox {
     /// Unacknowledged deliveries, oldest first.
-    pub(crate) open: VecDeque<Open>,
-    pub(crate) queue: VecDeque<(Arc<Message>, Way)>,
+    pub(crate) in_flight: VecDeque<InFlightDelivery>,
+    pub(crate) queue: VecDeque<(Arc<Message>, DeliveryOptions)>,
     last_id: u16,
     /// Maximum number of deliveries in flight.
     pub(crate) window: u16,
-    pub(crate) state: State,
+    pub(crate) state: FeedState,
     /// The first stream sequence that is not in flight, queued or completed.
     pub(crate) cursor: u64,
     /// Number of acknowledgements since the session was last saved.
-    pub(crate) acks: u32,
+    pub(crate) unsaved_acks: u32,
     /// Subscriptions added while the client is behind, each with the last sequence that predates it.
-    pub(crate) begun: HashMap<Box<str>, u64, foldhash::fast::RandomState>,
+    pub(crate) new_subscriptions: HashMap<Box<str>, u64, foldhash::fast::RandomState>,
     /// Whether the read in progress was started before one of those subscriptions, and must be repeated.
     pub(crate) is_outdated: bool,
 }
 
 /// The source of the client's next messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum FeedState {
     /// No subscription uses the stream.
     #[default]
     Idle,
@@ -73,97 +73,108 @@ impl Outbox {
     }
 
     pub(crate) fn is_behind(&self) -> bool {
-        matches!(self.state, State::Behind | State::Reading)
+        matches!(self.state, FeedState::Behind | FeedState::Reading)
     }
 
-    fn has_room(&self) -> bool {
-        self.open.len() < usize::from(self.window)
+    fn has_capacity(&self) -> bool {
+        self.in_flight.len() < usize::from(self.window)
     }
 
     /// Number of messages that shared subscriptions may still pull: the window, minus those in flight or queued.
-    pub(crate) fn room(&self) -> u64 {
-        let taken = (self.open.len() + self.queue.len()) as u64;
+    pub(crate) fn free_capacity(&self) -> u64 {
+        let taken = (self.in_flight.len() + self.queue.len()) as u64;
         u64::from(self.window).saturating_sub(taken)
     }
 
-    pub(crate) fn wait(&mut self, message: Arc<Message>, way: Way) {
-        self.queue.push_back((message, way));
+    pub(crate) fn enqueue(&mut self, message: Arc<Message>, delivery: DeliveryOptions) {
+        self.queue.push_back((message, delivery));
     }
 
     /// The queued messages of shared subscriptions.
-    pub(crate) fn shared(&self) -> impl Iterator<Item = &Held> {
-        self.queue.iter().filter_map(|(_, way)| way.share.as_deref())
+    pub(crate) fn queued_shared(&self) -> impl Iterator<Item = &SharedDelivery> {
+        self.queue
+            .iter()
+            .filter_map(|(_, delivery)| delivery.share.as_deref())
     }
 
     /// Removes and returns the queued messages of shared subscriptions. Also drops the in-flight deliveries that `ids` selects.
-    pub(crate) fn take_shared(&mut self, ids: impl Fn(u16) -> bool) -> Vec<Held> {
-        self.open.retain(|open| !ids(open.id));
-        let taken = self.shared().cloned().collect();
-        self.queue.retain(|(_, way)| way.share.is_none());
+    pub(crate) fn take_shared(&mut self, ids: impl Fn(u16) -> bool) -> Vec<SharedDelivery> {
+        self.in_flight.retain(|in_flight| !ids(in_flight.id));
+        let taken = self.queued_shared().cloned().collect();
+        self.queue.retain(|(_, delivery)| delivery.share.is_none());
         taken
     }
 
     fn next_id(&mut self) -> u16 {
         loop {
             self.last_id = self.last_id.checked_add(1).unwrap_or(1);
-            if !self.open.iter().any(|open| open.id == self.last_id) {
+            if !self
+                .in_flight
+                .iter()
+                .any(|in_flight| in_flight.id == self.last_id)
+            {
                 return self.last_id;
             }
         }
     }
 
     /// Registers a new subscription, which receives only messages after `since`.
-    pub(crate) fn begin(&mut self, filter: &str, since: u64) {
+    pub(crate) fn add_subscription(&mut self, filter: &str, since: u64) {
         match self.state {
-            State::Idle => (self.state, self.cursor) = (State::Live, since + 1),
-            State::Live => {}
-            State::Behind | State::Reading => {
-                self.begun.insert(filter.into(), since);
-                self.is_outdated |= self.state == State::Reading;
+            FeedState::Idle => (self.state, self.cursor) = (FeedState::Live, since + 1),
+            FeedState::Live => {}
+            FeedState::Behind | FeedState::Reading => {
+                self.new_subscriptions.insert(filter.into(), since);
+                self.is_outdated |= self.state == FeedState::Reading;
             }
         }
     }
 
-    pub(crate) fn end(&mut self, filter: &str) {
-        self.begun.remove(filter);
+    pub(crate) fn remove_subscription(&mut self, filter: &str) {
+        self.new_subscriptions.remove(filter);
     }
 
     /// The sequence at which a resumed session continues. `position` is the feed's next sequence.
     pub(crate) fn resume_at(&self, position: u64) -> u64 {
         let cursor = match self.state {
-            State::Live => self.cursor.max(position),
+            FeedState::Live => self.cursor.max(position),
             _ => self.cursor,
         };
         let mut queued = self.queue.iter().map(|(message, _)| message.seq);
         queued
-            .find(|seq| is_of_log(*seq))
+            .find(|seq| is_cursor_seq(*seq))
             .map_or(cursor, |first| first.min(cursor))
     }
 }
 
 /// Offers a newly stored message that matches the client's subscriptions.
-pub(crate) fn offer(connection: &Connection, conn: &Rc<Conn>, message: &Arc<Message>, way: Way) {
-    let most = connection.local.front.config.load().max_queued;
-    let mut is_new_record = false;
+pub(crate) fn offer(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    message: &Arc<Message>,
+    delivery: DeliveryOptions,
+) {
+    let max_queued = connection.local.front.config.load().max_queued;
+    let mut needs_save = false;
     let is_queued = connection.with_client(|client| {
         let outbox = &mut client.outbox;
-        if outbox.state != State::Live || message.seq < outbox.cursor {
+        if outbox.state != FeedState::Live || message.seq < outbox.cursor {
             return false;
         }
-        if outbox.queue.len() >= most {
-            (outbox.state, outbox.cursor) = (State::Behind, message.seq);
+        if outbox.queue.len() >= max_queued {
+            (outbox.state, outbox.cursor) = (FeedState::Behind, message.seq);
             // The stream retains a backlog only for sessions that have a record.
-            is_new_record = !std::mem::replace(&mut client.saved.is_kept, true) || client.saved.is_stale;
+            needs_save = !std::mem::replace(&mut client.saved.has_record, true) || client.saved.is_stale;
             return false;
         }
         outbox.cursor = message.seq + 1;
-        outbox.queue.push_back((Arc::clone(message), way));
+        outbox.queue.push_back((Arc::clone(message), delivery));
         true
     });
     if is_queued == Some(true) {
         pump(connection, conn);
     }
-    if is_new_record {
+    if needs_save {
         persistence::save(connection, conn, None);
     }
 }
@@ -171,53 +182,63 @@ pub(crate) fn offer(connection: &Connection, conn: &Rc<Conn>, message: &Arc<Mess
 /// Sends queued messages while the client's window has space.
 pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
     // CONNACK must be the first packet [MQTT-3.2.0-1]; sending it pumps again.
-    if !connection.session.borrow().is_welcome {
+    if !connection.session.borrow().is_connack_sent {
         return;
     }
     loop {
         let next = connection.with_client(|client| {
-            let is_kept = client.saved.is_kept;
+            let has_record = client.saved.has_record;
             let holds = client.saved.holds_deliveries();
             let outbox = &mut client.outbox;
-            if !outbox.has_room() {
+            if !outbox.has_capacity() {
                 return None;
             }
-            let (message, way) = outbox.queue.pop_front()?;
+            let (message, delivery) = outbox.queue.pop_front()?;
             let id = outbox.next_id();
             if message.is_retained {
                 client.replays.dequeued(&message);
                 client.replays.sent(id, &message);
             }
-            if let (Some(shares), Some(held)) = (&mut client.shares, &way.share) {
-                shares.opened(id, held);
+            if let (Some(shares), Some(shared_delivery)) = (&mut client.shares, &delivery.share) {
+                shares.track(id, shared_delivery);
             }
-            outbox.open.push_back(Open {
+            outbox.in_flight.push_back(InFlightDelivery {
                 id,
                 seq: message.seq,
-                qos: way.qos,
+                qos: delivery.qos,
                 is_released: false,
             });
             // A QoS 2 packet ID must survive a crash, so the session is saved before sending. Later messages wait too, to keep
             // the order.
-            let is_saved_first = is_kept
-                && (way.qos == QoS::ExactlyOnce || holds)
-                && message.check(&client.principal, way.group.as_deref()).is_ok();
-            Some((message, way, id, is_saved_first))
+            let is_saved_first = has_record
+                && (delivery.qos == QoS::ExactlyOnce || holds)
+                && message
+                    .check(&client.principal, delivery.group.as_deref())
+                    .is_ok();
+            Some((message, delivery, id, is_saved_first))
         });
-        let Some((message, way, id, is_saved_first)) = next.flatten() else {
+        let Some((message, delivery, id, is_saved_first)) = next.flatten() else {
             break;
         };
         if message.is_expired() {
             count(&connection.local.front.counts.expired);
             connection.with_client(|client| {
-                client.outbox.open.pop_back();
-                client.replays.settled(id);
+                client.outbox.in_flight.pop_back();
+                client.replays.on_completed(id);
             });
-            shared::done(connection, id);
+            shared::acknowledge(connection, id);
         } else if is_saved_first {
-            persistence::save(connection, conn, Some(After::Deliver { message, way, id }));
+            persistence::save(
+                connection,
+                conn,
+                Some(AfterSave::Deliver {
+                    message,
+                    delivery,
+                    id,
+                }),
+            );
         } else {
-            write(connection, conn, &message, &way, id, false);
+            write(connection, conn, &message, &delivery, id, false);
         }
     }
     if connection.with_client(|client| client.replays.activate()) == Some(true) {
@@ -225,12 +246,12 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
     }
     let is_due = |client: &mut Client| {
         let outbox = &client.outbox;
-        outbox.state == State::Behind && outbox.queue.is_empty() && outbox.has_room()
+        outbox.state == FeedState::Behind && outbox.queue.is_empty() && outbox.has_capacity()
     };
     if connection.with_client(is_due) == Some(true) {
         backlog::read(connection, conn);
     }
-    shared::ask(connection);
+    shared::pull(connection);
 }
 
 /// Writes a PUBLISH, or skips the message if it is [`Undeliverable`].
@@ -238,23 +259,32 @@ pub(crate) fn write(
     connection: &Connection,
     conn: &Rc<Conn>,
     message: &Message,
-    way: &Way,
+    delivery: &DeliveryOptions,
     id: u16,
     dup: bool,
 ) {
     let mut outcome = None;
     connection.local.worker.enqueue(conn, |out| {
         outcome = connection.with_client(|client| {
-            let (before, alias) = (out.len(), client.own_aliases.get_mut().of(&message.topic));
-            let mut written = message.encode(&client.principal, out, (client.version, alias), way, (id, dup));
+            let (before, alias) = (
+                out.len(),
+                client.outgoing_aliases.get_mut().assign(&message.topic),
+            );
+            let mut written = message.encode(
+                &client.principal,
+                out,
+                (client.version, alias),
+                delivery,
+                (id, dup),
+            );
             if out.len() - before > client.max_packet_bytes {
                 out.truncate(before);
                 written = Err(Undeliverable::TooLarge);
             }
             if written.is_err() {
-                client.own_aliases.get_mut().take_back(&message.topic, alias);
-                client.outbox.open.retain(|open| open.id != id);
-                client.replays.settled(id);
+                client.outgoing_aliases.get_mut().roll_back(&message.topic, alias);
+                client.outbox.in_flight.retain(|open| open.id != id);
+                client.replays.on_completed(id);
             }
             written
         });
@@ -263,53 +293,53 @@ pub(crate) fn write(
         None => {}
         Some(Ok(())) => {
             conn.expect_responses(|| &message.reply);
-            connection.local.own.traffic.gave(1);
+            connection.local.state.traffic.count_deliveries(1);
             connection.count(|traffic| traffic.out_msgs += 1);
         }
         Some(Err(Undeliverable::Denied)) => shared::decline(connection, id),
-        Some(Err(Undeliverable::NoTopic)) => shared::done(connection, id),
+        Some(Err(Undeliverable::NoTopic)) => shared::acknowledge(connection, id),
         Some(Err(Undeliverable::TooLarge)) => {
             count(&connection.local.front.counts.dropped);
-            shared::done(connection, id);
+            shared::acknowledge(connection, id);
         }
     }
 }
 
 /// Handles PUBACK and PUBCOMP, which complete a delivery.
-pub(crate) fn acknowledged(connection: &Connection, conn: &Rc<Conn>, id: u16) {
+pub(crate) fn on_acknowledged(connection: &Connection, conn: &Rc<Conn>, id: u16) {
     let is_save_due = connection.with_client(|client| {
         let outbox = &mut client.outbox;
-        let Some(at) = outbox.open.iter().position(|open| open.id == id) else {
+        let Some(index) = outbox.in_flight.iter().position(|open| open.id == id) else {
             return false;
         };
-        outbox.open.remove(at);
-        outbox.acks += 1;
-        client.replays.settled(id);
+        outbox.in_flight.remove(index);
+        outbox.unsaved_acks += 1;
+        client.replays.on_completed(id);
         if client.expiry_s > 0 && client.saved.deadline.is_none() {
             let deadline = *client.saved.deadline.insert(Instant::now() + SAVE_DELAY);
             connection.local.timers.schedule(deadline, conn.id());
         }
-        let is_due = client.saved.is_kept && outbox.acks >= UNSAVED;
+        let is_due = client.saved.has_record && outbox.unsaved_acks >= MAX_UNSAVED_ACKS;
         if is_due {
-            outbox.acks = 0;
+            outbox.unsaved_acks = 0;
         }
         is_due
     });
     if is_save_due == Some(true) {
         persistence::save(connection, conn, None);
     }
-    shared::done(connection, id);
+    shared::acknowledge(connection, id);
     pump(connection, conn);
 }
 
 /// Handles PUBREC, the client's receipt of a QoS 2 message.
-pub(crate) fn received(connection: &Connection, conn: &Rc<Conn>, id: u16, code: ReasonCode) {
+pub(crate) fn on_pubrec(connection: &Connection, conn: &Rc<Conn>, id: u16, code: ReasonCode) {
     if code.is_error() {
-        return acknowledged(connection, conn, id);
+        return on_acknowledged(connection, conn, id);
     }
     let released = connection.with_client(|client| {
-        let open = client.outbox.open.iter_mut().find(|open| open.id == id);
-        let answer = match open {
+        let open = client.outbox.in_flight.iter_mut().find(|open| open.id == id);
+        let reason_code = match open {
             Some(open) if open.qos == QoS::ExactlyOnce => {
                 open.is_released = true;
                 ReasonCode::SUCCESS
@@ -317,27 +347,27 @@ pub(crate) fn received(connection: &Connection, conn: &Rc<Conn>, id: u16, code: 
             _ => ReasonCode::PACKET_IDENTIFIER_NOT_FOUND,
         };
         let mut packet = Vec::new();
-        encode::pubrel(&mut packet, client.version, id, answer);
+        encode::pubrel(&mut packet, client.version, id, reason_code);
         packet
     });
     if let Some(packet) = released {
-        persistence::save(connection, conn, Some(After::Say(packet)));
+        persistence::save(connection, conn, Some(AfterSave::Respond(packet)));
     }
 }
 
 /// Resends the unacknowledged deliveries of a resumed session.
-pub(crate) fn send_again(connection: &Connection, conn: &Rc<Conn>, open: &[Again]) {
+pub(crate) fn redeliver(connection: &Connection, conn: &Rc<Conn>, open: &[Redelivery]) {
     if open.is_empty() {
         return;
     }
     // The record holds neither the retain flag nor the subscription identifiers of a delivery.
     let subscriptions = [false, true].map(|are_shared| {
-        let wanted = connection
+        let candidates = connection
             .with_client(|client| retained::subscriptions(client, are_shared))
             .unwrap_or_default();
         (
-            FilterIndex::new(wanted.iter().map(|(filters, _)| filters)),
-            wanted,
+            FilterIndex::new(candidates.iter().map(|(filters, _)| filters)),
+            candidates,
         )
     });
     for (open, message) in open {
@@ -351,19 +381,19 @@ pub(crate) fn send_again(connection: &Connection, conn: &Rc<Conn>, open: &[Again
             });
             let (is_deliverable, group) = checked.unwrap_or_default();
             if is_deliverable || open.qos != QoS::ExactlyOnce {
-                let (index, wanted) = &subscriptions[usize::from(open.seq & OF_SHARED != 0)];
-                let way = retained::way_of(message, wanted, index).unwrap_or_default();
-                let way = Way {
+                let (index, candidates) = &subscriptions[usize::from(open.seq & SHARED_FLAG != 0)];
+                let delivery = retained::delivery_options(message, candidates, index).unwrap_or_default();
+                let delivery = DeliveryOptions {
                     qos: open.qos,
-                    retain: way.retain || message.is_retained,
+                    retain: delivery.retain || message.is_retained,
                     group,
-                    ..way
+                    ..delivery
                 };
-                write(connection, conn, message, &way, open.id, true);
+                write(connection, conn, message, &delivery, open.id, true);
                 continue;
             }
             // The client may remember the packet ID, and would discard the next message with it as a duplicate.
-            received(connection, conn, open.id, ReasonCode::SUCCESS);
+            on_pubrec(connection, conn, open.id, ReasonCode::SUCCESS);
             continue;
         }
         if let Some(version) = connection.with_client(|client| client.version) {

@@ -61,7 +61,7 @@ impl Overlaps {
     fn update(&mut self, filter: &str, options: Options, is_present: bool) {
         let Some(trie) = &mut self.0 else { return };
         for (index, subject) in subjects(filter, options).iter().enumerate() {
-            let id = options.at(index).id(subject, None);
+            let id = options.for_filter(index).id(subject, None);
             trie.update(subject, |ids| {
                 ids.0.retain(|other| *other != id);
                 ids.0.extend(is_present.then(|| id.clone()));
@@ -72,13 +72,13 @@ impl Overlaps {
     /// Whether another subscription delivers the subject in place of `id`. The highest QoS wins.
     pub(crate) fn is_redundant(&self, subject: &[u8], id: &[u8]) -> bool {
         let Some(trie) = &self.0 else { return false };
-        let (rank, mut is_indexed, mut is_outranked) = ((Options::of_id(id).qos, id), false, false);
+        let (rank, mut is_indexed, mut is_outranked) = ((Options::from_id(id).qos, id), false, false);
         trie.visit(subject, &mut |ids| {
             for other in &ids.0 {
-                let options = Options::of_id(other);
+                let options = Options::from_id(other);
                 is_indexed |= other == id;
-                is_outranked |=
-                    (options.qos, &other[..]) > rank && !(options.is_wild && subject.starts_with(b"$"));
+                is_outranked |= (options.qos, &other[..]) > rank
+                    && !(options.starts_with_wildcard && subject.starts_with(b"$"));
             }
         });
         is_indexed && is_outranked

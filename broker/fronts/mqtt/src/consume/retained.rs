@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::{Conn, subject};
-use mainstem_mqtt_store::message::{Message, OF_RETAINED};
+use mainstem_mqtt_store::message::{Message, RETAINED_FLAG};
 use mainstem_mqtt_store::store::RETAINED;
 use mainstem_mqtt_store::subscription::Options;
 use mainstem_routing::is_transient;
@@ -15,18 +15,18 @@ use mainstem_streams::table::Page;
 use tokio::time::{Instant, sleep};
 use wire_mqtt::QoS;
 
-use crate::connection::dispatch::{Step, Then};
+use crate::connection::dispatch::{Continuation, Step};
 use crate::connection::{Connection, WithClient};
 use crate::consume::filter_index::FilterIndex;
-use crate::consume::message::Way;
+use crate::consume::message::DeliveryOptions;
 use crate::consume::outbox;
 use crate::error::{CloseReason, code_of};
 use crate::session::client::Client;
 use crate::session::persistence;
 
 /// The next page is read only while the socket's pending output is at most this size.
-const WAITING_BYTES: usize = 1 << 20;
-const PAUSE: Duration = Duration::from_millis(5);
+const MAX_PENDING_OUTPUT_BYTES: usize = 1 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// While a client has more retained bytes queued, replays for its new subscriptions are postponed.
 const MAX_QUEUED_BYTES: usize = 8 << 20;
 /// Limit on the total size of the unacknowledged retained messages copied into a session record.
@@ -38,12 +38,12 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A subscription to replay retained messages for: its subject filters and options.
-pub(crate) type Wanted = (Vec<Vec<u8>>, Options);
+pub(crate) type ReplaySubscription = (Vec<Vec<u8>>, Options);
 
 /// The retained messages of one SUBSCRIBE.
 #[derive(Clone)]
 struct Replay {
-    wanted: Vec<Wanted>,
+    subscriptions: Vec<ReplaySubscription>,
     /// The next sequence to read; 0 before the first page.
     next: u64,
     /// The last sequence to replay, estimated until the first page is read. Later values reach the subscriptions as ordinary
@@ -55,15 +55,15 @@ struct Replay {
 
 impl Replay {
     /// Whether one read can also serve `others`. A message that matched both would be owed twice.
-    fn can_merge(&self, others: &[Wanted]) -> bool {
+    fn can_merge(&self, others: &[ReplaySubscription]) -> bool {
         let overlaps = |filter: &Vec<u8>| {
-            self.wanted
+            self.subscriptions
                 .iter()
                 .flat_map(|(filters, _)| filters)
                 .any(|own| subject::collide(own, filter))
         };
         self.next == 0
-            && self.wanted.len() + others.len() <= MAX_MERGED
+            && self.subscriptions.len() + others.len() <= MAX_MERGED
             && !others.iter().flat_map(|(filters, _)| filters).any(overlaps)
     }
 }
@@ -112,14 +112,14 @@ impl Replays {
         }
     }
 
-    pub(crate) fn settled(&mut self, id: u16) {
+    pub(crate) fn on_completed(&mut self, id: u16) {
         self.unacknowledged.retain(|(other, _)| *other != id);
     }
 
     pub(crate) fn cancel(&mut self, is_cancelled: impl Fn(&Vec<Vec<u8>>) -> bool) {
         self.postponed.retain_mut(|replay| {
-            replay.wanted.retain(|(filters, _)| !is_cancelled(filters));
-            !replay.wanted.is_empty()
+            replay.subscriptions.retain(|(filters, _)| !is_cancelled(filters));
+            !replay.subscriptions.is_empty()
         });
     }
 
@@ -137,7 +137,7 @@ impl Replays {
         let mut ranges = BTreeMap::new();
         for (replay, next) in queued.chain(unread).filter(|(replay, next)| *next <= replay.last) {
             let durable = replay
-                .wanted
+                .subscriptions
                 .iter()
                 .filter(|(_, options)| options.qos != QoS::AtMostOnce);
             for filter in durable.filter_map(|(filters, _)| filters.first()) {
@@ -167,25 +167,25 @@ impl Replays {
 }
 
 /// Sends the retained messages of new subscriptions after their SUBACK.
-pub(crate) fn request(connection: &Connection, wanted: Vec<Wanted>) {
+pub(crate) fn request(connection: &Connection, subscriptions: Vec<ReplaySubscription>) {
     let Some(store) = connection.local.front.store() else {
         return;
     };
     connection.with_client(|client| {
         let last = store
             .streams
-            .ends(&client.principal.account().name, RETAINED.name)
+            .bounds(&client.principal.account().name, RETAINED.name)
             .map_or(0, |ends| ends.last_seq);
         if !client.replays.is_active() && client.replays.postponed.is_empty() {
-            client.live.replace(Some(HashSet::new()));
+            client.live_subjects.replace(Some(HashSet::new()));
         }
         if let Some(previous) = client.replays.active.back_mut()
-            && previous.can_merge(&wanted)
+            && previous.can_merge(&subscriptions)
         {
-            return previous.wanted.extend(wanted);
+            return previous.subscriptions.extend(subscriptions);
         }
         client.replays.active.push_back(Replay {
-            wanted,
+            subscriptions,
             next: 0,
             last,
             is_resumed: false,
@@ -202,16 +202,21 @@ pub(crate) fn resume(client: &mut Client, unsent: &[(Vec<u8>, u64, u64)]) {
         .iter()
         .map(|(filter, next, last)| (filter, (*next, *last)))
         .collect();
-    let mut replays: BTreeMap<_, Vec<Wanted>> = BTreeMap::new();
-    for wanted in subscriptions(client, false) {
-        if let Some(range) = wanted.0.first().and_then(|filter| ranges.get(filter)).copied() {
-            replays.entry(range).or_default().push(wanted);
+    let mut replays: BTreeMap<_, Vec<ReplaySubscription>> = BTreeMap::new();
+    for subscription in subscriptions(client, false) {
+        if let Some(range) = subscription
+            .0
+            .first()
+            .and_then(|filter| ranges.get(filter))
+            .copied()
+        {
+            replays.entry(range).or_default().push(subscription);
         }
     }
-    for ((next, last), wanted) in replays {
-        client.live.get_mut().get_or_insert_default();
+    for ((next, last), subscription) in replays {
+        client.live_subjects.get_mut().get_or_insert_default();
         client.replays.postponed.push(Replay {
-            wanted,
+            subscriptions: subscription,
             next,
             last,
             is_resumed: true,
@@ -220,7 +225,7 @@ pub(crate) fn resume(client: &mut Client, unsent: &[(Vec<u8>, u64, u64)]) {
 }
 
 /// The client's shared or unshared subscriptions with QoS 1 or 2.
-pub(crate) fn subscriptions(client: &Client, are_shared: bool) -> Vec<Wanted> {
+pub(crate) fn subscriptions(client: &Client, are_shared: bool) -> Vec<ReplaySubscription> {
     let durable = client
         .subscriptions
         .iter()
@@ -236,16 +241,18 @@ pub(crate) fn subscriptions(client: &Client, are_shared: bool) -> Vec<Wanted> {
 /// The step that reads and sends the next page, if one is due.
 pub(crate) fn next_step(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) -> Option<Step> {
     let replays = &mut client.replays;
-    if !replays.is_active() || client.saved.holds_answers() {
+    if !replays.is_active() || client.saved.holds_responses() {
         return None;
     }
-    let (Some(shelf), Some(store)) = (client.shelf.clone(), connection.local.front.store()) else {
+    let (Some(account_streams), Some(store)) =
+        (client.account_streams.clone(), connection.local.front.store())
+    else {
         replays.active.clear();
         return None;
     };
     let replay = replays.active.pop_front()?;
     if replay.next == 0 {
-        let renewed: HashSet<_> = replay.wanted.iter().map(|(filters, _)| filters).collect();
+        let renewed: HashSet<_> = replay.subscriptions.iter().map(|(filters, _)| filters).collect();
         replays.cancel(|filters| renewed.contains(filters));
     }
     if replays.queued_bytes > MAX_QUEUED_BYTES {
@@ -253,12 +260,12 @@ pub(crate) fn next_step(connection: &Connection, conn: &Rc<Conn>, client: &mut C
         return Some(Step::next_turn(Box::new(|_, _| Ok(()))));
     }
     let filters: Vec<Vec<u8>> = replay
-        .wanted
+        .subscriptions
         .iter()
         .flat_map(|(filters, _)| filters)
         .cloned()
         .collect();
-    let so_far = (replay.next > 0).then(|| Page {
+    let previous_page = (replay.next > 0).then(|| Page {
         next: replay.next,
         last_seq: replay.last,
         ..Page::default()
@@ -266,13 +273,17 @@ pub(crate) fn next_step(connection: &Connection, conn: &Rc<Conn>, client: &mut C
     replays.active.push_front(replay);
     let conn = Rc::clone(conn);
     Some(Step::new(async move {
-        while so_far.is_some() && conn.pending_bytes() > WAITING_BYTES && !conn.is_closed() {
-            sleep(PAUSE).await;
+        while previous_page.is_some() && conn.pending_bytes() > MAX_PENDING_OUTPUT_BYTES && !conn.is_closed()
+        {
+            sleep(POLL_INTERVAL).await;
         }
         let read = store.runtime.clone().spawn(async move {
             let deadline = Instant::now() + READ_TIMEOUT;
             loop {
-                match store.retained(&shelf, &filters, so_far.as_ref()).await {
+                match store
+                    .retained(&account_streams, &filters, previous_page.as_ref())
+                    .await
+                {
                     Err(error) if is_transient(&error) && Instant::now() < deadline => {
                         sleep(RETRY_DELAY).await
                     }
@@ -281,9 +292,9 @@ pub(crate) fn next_step(connection: &Connection, conn: &Rc<Conn>, client: &mut C
             }
         });
         let found = read.await.unwrap_or(Err(Error::NotAvailable));
-        let then: Then = Box::new(move |connection, conn| {
+        let then: Continuation = Box::new(move |connection, conn| {
             let (messages, page) =
-                found.map_err(|error| CloseReason::told(code_of(&error), error.to_string()))?;
+                found.map_err(|error| CloseReason::with_text(code_of(&error), error.to_string()))?;
             send(connection, conn, messages, &page);
             Ok(())
         });
@@ -296,8 +307,8 @@ fn send(connection: &Connection, conn: &Rc<Conn>, messages: Vec<Message>, page: 
     let Some((at_most_once, needs_saving)) = taken.flatten() else {
         return;
     };
-    for (message, way) in at_most_once {
-        outbox::write(connection, conn, &message, &way, 0, false);
+    for (message, delivery) in at_most_once {
+        outbox::write(connection, conn, &message, &delivery, 0, false);
     }
     outbox::pump(connection, conn);
     if needs_saving {
@@ -311,34 +322,36 @@ fn take_page(
     client: &mut Client,
     messages: Vec<Message>,
     page: &Page,
-) -> Option<(Vec<(Message, Way)>, bool)> {
-    let (replays, live) = (&mut client.replays, client.live.get_mut());
+) -> Option<(Vec<(Message, DeliveryOptions)>, bool)> {
+    let (replays, live) = (&mut client.replays, client.live_subjects.get_mut());
     let mut replay = replays.active.pop_front()?;
-    let index = FilterIndex::new(replay.wanted.iter().map(|(filters, _)| filters));
+    let index = FilterIndex::new(replay.subscriptions.iter().map(|(filters, _)| filters));
     let (at_most_once, mut durable): (Vec<_>, Vec<_>) = messages
         .into_iter()
         .filter(|message| !live.as_ref().is_some_and(|live| live.contains(&message.subject)))
-        .filter_map(|message| way_of(&message, &replay.wanted, &index).map(|way| (message, way)))
-        .filter(|(_, way)| !replay.is_resumed || way.qos != QoS::AtMostOnce)
-        .partition(|(_, way)| way.qos == QoS::AtMostOnce);
-    if durable.len() as u64 > client.outbox.room() {
+        .filter_map(|message| {
+            delivery_options(&message, &replay.subscriptions, &index).map(|delivery| (message, delivery))
+        })
+        .filter(|(_, delivery)| !replay.is_resumed || delivery.qos != QoS::AtMostOnce)
+        .partition(|(_, delivery)| delivery.qos == QoS::AtMostOnce);
+    if durable.len() as u64 > client.outbox.free_capacity() {
         // In sequence order, a single position describes the unsent remainder.
         durable.sort_by_key(|(message, _)| message.seq);
     }
     let sequences: VecDeque<_> = durable
         .iter()
-        .map(|(message, _)| message.seq & !OF_RETAINED)
+        .map(|(message, _)| message.seq & !RETAINED_FLAG)
         .collect();
     let needs_saving = client.expiry_s > 0 && sequences.iter().any(|seq| *seq > replay.last);
     (replay.next, replay.last) = (page.next, page.last_seq);
-    for (message, way) in durable {
+    for (message, delivery) in durable {
         replays.queued_bytes += message.size_bytes();
-        client.outbox.wait(Arc::new(message), way);
+        client.outbox.enqueue(Arc::new(message), delivery);
     }
     if !sequences.is_empty() {
         replays.queued.push_back((replay.clone(), sequences));
     }
-    if page.is_cut {
+    if page.has_more {
         replays.postponed.push(replay);
     }
     if !replays.is_active() {
@@ -349,18 +362,22 @@ fn take_page(
 }
 
 /// The delivery options for a message, or `None` if none of these subscriptions matches.
-pub(crate) fn way_of(message: &Message, wanted: &[Wanted], index: &FilterIndex) -> Option<Way> {
-    let is_special = message.subject.first() == Some(&b'$');
-    let mut way: Option<Way> = None;
+pub(crate) fn delivery_options(
+    message: &Message,
+    subscriptions: &[ReplaySubscription],
+    index: &FilterIndex,
+) -> Option<DeliveryOptions> {
+    let is_dollar_subject = message.subject.first() == Some(&b'$');
+    let mut delivery: Option<DeliveryOptions> = None;
     for position in index.matching(&message.subject) {
-        let (_, options) = &wanted[position];
-        if is_special && options.is_wild {
+        let (_, options) = &subscriptions[position];
+        if is_dollar_subject && options.starts_with_wildcard {
             continue;
         }
-        match &mut way {
-            Some(way) => way.widen(message, *options),
-            None => way = Some(Way::new(message, *options)),
+        match &mut delivery {
+            Some(delivery) => delivery.add_subscription(message, *options),
+            None => delivery = Some(DeliveryOptions::new(message, *options)),
         }
     }
-    way
+    delivery
 }

@@ -9,52 +9,52 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_core::{Conn, Run, SubscribeError, Worker};
-use mainstem_mqtt_store::message::{Message, OF_SHARED};
+use mainstem_mqtt_store::message::{Message, SHARED_FLAG};
 use mainstem_mqtt_store::store::{MESSAGES, Store};
 use mainstem_mqtt_store::subscription::Options;
-use mainstem_streams::{Ack, AckKind, PullRequest, Said, StoredMessage};
+use mainstem_streams::{Ack, AckKind, ConsumerInput, PullRequest, StoredMessage};
 use wire_mqtt::QoS;
 
 use crate::connection::{Connection, Local, WithClient};
-use crate::consume::message::Way;
+use crate::consume::message::DeliveryOptions;
 use crate::consume::outbox;
-use crate::consume::pulls::{Requests, request_of};
+use crate::consume::pulls::{OutstandingPulls, request_id};
 use crate::session::client::Client;
 
 /// Prefix of a member's inbox. The process ID, connection ID and slot follow.
-pub(crate) const INBOX: &str = "$MQTT.share.";
+pub(crate) const INBOX_PREFIX: &str = "$MQTT.share.";
 /// Flag in the first byte of an inbox's subscription ID. Ordinary subscriptions never have it.
 const IS_INBOX: u8 = 0x80;
 /// Reply subject of a status message that ends a pull request.
-pub(crate) const AGAIN: &[u8] = b"again";
+pub(crate) const REQUEST_ENDED: &[u8] = b"again";
 /// Reply subject of a status message that reports a missing consumer.
-pub(crate) const GONE: &[u8] = b"gone";
+pub(crate) const CONSUMER_MISSING: &[u8] = b"gone";
 /// Bounds of the exponential backoff before a declined message is redelivered.
 const FIRST_DECLINE_DELAY_NS: u64 = 5_000_000;
 const MAX_DECLINE_DELAY_NS: u64 = 60_000_000_000;
 
 /// A client's shared subscriptions and their deliveries.
 #[derive(Default)]
-pub(crate) struct Shares {
-    joined: Vec<Share>,
+pub(crate) struct SharedSubscriptions {
+    joined: Vec<Membership>,
     /// Deliveries in flight to the client, by packet ID.
-    open: HashMap<u16, Held, foldhash::fast::RandomState>,
+    in_flight: HashMap<u16, SharedDelivery, foldhash::fast::RandomState>,
     /// Packet IDs whose [claims](super::claims) are being written.
     pub(super) claiming: Vec<u16>,
 }
 
-struct Share {
+struct Membership {
     filter: Box<str>,
     consumer: Arc<str>,
     group: Option<Arc<[u8]>>,
     options: Options,
     inbox: String,
-    requests: Requests,
+    requests: OutstandingPulls,
 }
 
 /// Identifies a delivery of a group's consumer, for acknowledging it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct SharedDelivery {
     pub(super) consumer: Arc<str>,
     pub(super) seq: u64,
     consumer_seq: u64,
@@ -62,18 +62,18 @@ pub(crate) struct Held {
 }
 
 /// An inbox event, queued until the core's current delivery pass has finished.
-pub(crate) struct Arrived {
+pub(crate) struct InboxEvent {
     conn: u64,
-    place: usize,
+    slot: usize,
     request: u64,
-    word: Word,
+    kind: InboxEventKind,
 }
 
-enum Word {
+enum InboxEventKind {
     Message(Box<(Message, [u64; 2])>),
-    Again,
+    RequestEnded,
     /// The group's consumer does not exist.
-    Gone,
+    ConsumerMissing,
 }
 
 /// Joins the group of `filter`, or updates the options of an existing membership.
@@ -87,15 +87,15 @@ pub(crate) fn join(
         return Ok(());
     };
     let joined = connection.with_client(|client| {
-        client.saved.is_kept = true;
+        client.saved.has_record = true;
         let shares = client.shares.get_or_insert_default();
         if let Some(share) = shares.joined.iter_mut().find(|share| *share.filter == *filter) {
             share.options = options;
             return None;
         }
-        let place = shares.joined.len();
-        let inbox = format!("{INBOX}{:016x}.{}.{place}", store.start, conn.id());
-        shares.joined.push(Share {
+        let slot = shares.joined.len();
+        let inbox = format!("{INBOX_PREFIX}{:016x}.{}.{slot}", store.process_id, conn.id());
+        shares.joined.push(Membership {
             filter: filter.into(),
             consumer: Store::share_name(filter).into(),
             group: options
@@ -104,74 +104,91 @@ pub(crate) fn join(
                 .map(Arc::from),
             options,
             inbox: inbox.clone(),
-            requests: Requests::default(),
+            requests: OutstandingPulls::default(),
         });
-        Some((place, inbox))
+        Some((slot, inbox))
     });
-    if let Some((place, inbox)) = joined.flatten() {
-        let id = inbox_id(conn, place);
+    if let Some((slot, inbox)) = joined.flatten() {
+        let id = inbox_id(conn, slot);
         let inboxes = format!("{inbox}.*");
         let worker = &connection.local.worker;
         worker.subscribe_internal(conn, inboxes.as_bytes(), None, &id)?;
-        connection.local.own.sharing.borrow_mut().insert(conn.id());
+        connection
+            .local
+            .state
+            .shared_members
+            .borrow_mut()
+            .insert(conn.id());
     }
-    ask(connection);
+    pull(connection);
     Ok(())
 }
 
 /// Leaves the group, if the client is a member. Its in-flight deliveries stay with it.
-pub(crate) fn part(connection: &Connection, conn: &Rc<Conn>, filter: &str) {
-    let place = connection.with_client(|client| {
+pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, filter: &str) {
+    let slot = connection.with_client(|client| {
         let joined = &mut client.shares.as_mut()?.joined;
-        let place = joined.iter().position(|share| *share.filter == *filter)?;
+        let slot = joined.iter().position(|share| *share.filter == *filter)?;
         // Keep the slot, because the other memberships' inboxes are named by their index.
-        joined[place].filter = Box::default();
-        Some(place)
+        joined[slot].filter = Box::default();
+        Some(slot)
     });
-    let subscription = place
+    let subscription = slot
         .flatten()
-        .and_then(|place| conn.subscription(&inbox_id(conn, place)));
+        .and_then(|slot| conn.subscription(&inbox_id(conn, slot)));
     if let Some(subscription) = subscription {
         connection.local.worker.unsubscribe(&subscription);
     }
 }
 
-fn inbox_id(conn: &Conn, place: usize) -> Vec<u8> {
+fn inbox_id(conn: &Conn, slot: usize) -> Vec<u8> {
     let mut id = vec![IS_INBOX];
     id.extend_from_slice(&conn.id().to_le_bytes());
-    id.extend_from_slice(&(place as u64).to_le_bytes());
+    id.extend_from_slice(&(slot as u64).to_le_bytes());
     id
 }
 
 /// Pulls more messages if the client's free capacity exceeds the outstanding requests.
-pub(crate) fn ask(connection: &Connection) {
+pub(crate) fn pull(connection: &Connection) {
     let Some(store) = connection.local.front.store() else {
         return;
     };
     connection.with_client(|client| {
-        let (Some(shelf), Some(shares)) = (&client.shelf, &mut client.shares) else {
+        let (Some(account_streams), Some(shares)) = (&client.account_streams, &mut client.shares) else {
             return;
         };
-        let is_member = |share: &&mut Share| !share.filter.is_empty();
+        let is_member = |share: &&mut Membership| !share.filter.is_empty();
         let members = shares.joined.iter_mut().filter(is_member).count() as u64;
         // Each membership gets an equal share of the capacity, and at least one message.
-        let Some(each) = client.outbox.room().checked_div(members).map(|each| each.max(1)) else {
+        let Some(per_membership) = client
+            .outbox
+            .free_capacity()
+            .checked_div(members)
+            .map(|per_membership| per_membership.max(1))
+        else {
             return;
         };
         for share in shares.joined.iter_mut().filter(is_member) {
-            let asked = share.requests.asked();
-            if client.outbox.room() == 0 || asked * 2 > each {
+            let outstanding = share.requests.expected_messages();
+            if client.outbox.free_capacity() == 0 || outstanding * 2 > per_membership {
                 continue;
             }
             let request = PullRequest {
-                batch: each - asked,
+                batch: per_membership - outstanding,
                 expires_ns: share.requests.expiry().as_nanos() as u64,
-                reply: format!("{}.{}", share.inbox, share.requests.add(each - asked)).into(),
+                reply: format!(
+                    "{}.{}",
+                    share.inbox,
+                    share.requests.add(per_membership - outstanding)
+                )
+                .into(),
                 ..PullRequest::default()
             };
-            store
-                .streams
-                .say(&shelf.messages, &share.consumer, Said::Pull(request));
+            store.streams.send_to_consumer(
+                &account_streams.messages,
+                &share.consumer,
+                ConsumerInput::Pull(request),
+            );
         }
     });
 }
@@ -182,27 +199,27 @@ pub(crate) fn is_inbox(id: &[u8]) -> bool {
 }
 
 /// Queues the messages and statuses that arrived at an inbox, and schedules their processing.
-pub(crate) fn arrive(connection: &Connection, run: &Run<'_>, id: &[u8]) {
-    let (Some(conn), Some(place)) = (number(id, 1), number(id, 9)) else {
+pub(crate) fn on_inbox_run(connection: &Connection, run: &Run<'_>, id: &[u8]) {
+    let (Some(conn), Some(slot)) = (read_u64(id, 1), read_u64(id, 9)) else {
         return;
     };
     let local = &connection.local;
-    let mut arrived = local.own.arrived.borrow_mut();
+    let mut arrived = local.state.shared_arrivals.borrow_mut();
     if arrived.is_empty() {
-        let take = |worker: &Rc<Worker>| {
+        let process = |worker: &Rc<Worker>| {
             if let Some(local) = Local::current() {
-                take_arrived(&local);
+                process_arrivals(&local);
                 worker.finish_batch();
             }
         };
-        local.front.node.call(local.worker.index(), take);
+        local.front.node.call(local.worker.index(), process);
     }
     for entry in run.entries {
-        let (request, word) = match run.reply(entry) {
-            AGAIN => (request_of(run.subject), Word::Again),
-            GONE => (request_of(run.subject), Word::Gone),
+        let (request, kind) = match run.reply(entry) {
+            REQUEST_ENDED => (request_id(run.subject), InboxEventKind::RequestEnded),
+            CONSUMER_MISSING => (request_id(run.subject), InboxEventKind::ConsumerMissing),
             reply => {
-                let Some([seq, timestamp_ns, consumer_seq, delivered, request]) = handle(reply) else {
+                let Some([seq, timestamp_ns, consumer_seq, delivered, request]) = decode_reply(reply) else {
                     continue;
                 };
                 let (headers, payload) = run.body(entry).split_at(entry.header_len as usize);
@@ -216,146 +233,169 @@ pub(crate) fn arrive(connection: &Connection, run: &Run<'_>, id: &[u8]) {
                     pending: 0,
                 };
                 let mut message = Message::new(&stored, MESSAGES.prefix, false);
-                message.seq |= OF_SHARED;
+                message.seq |= SHARED_FLAG;
                 (
                     request,
-                    Word::Message(Box::new((message, [consumer_seq, delivered]))),
+                    InboxEventKind::Message(Box::new((message, [consumer_seq, delivered]))),
                 )
             }
         };
-        arrived.push(Arrived {
+        arrived.push(InboxEvent {
             conn,
-            place: place as usize,
+            slot: slot as usize,
             request,
-            word,
+            kind,
         });
     }
 }
 
-fn number(id: &[u8], at: usize) -> Option<u64> {
+fn read_u64(id: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(id.get(at..at + 8)?.try_into().ok()?))
 }
 
 /// Encodes a delivery's metadata as its reply subject.
-pub(crate) fn handle_of(numbers: [u64; 5]) -> String {
+pub(crate) fn encode_reply(numbers: [u64; 5]) -> String {
     let [seq, timestamp_ns, consumer_seq, delivered, request] = numbers;
     format!("{seq}.{timestamp_ns}.{consumer_seq}.{delivered}.{request}")
 }
 
-fn handle(reply: &[u8]) -> Option<[u64; 5]> {
+fn decode_reply(reply: &[u8]) -> Option<[u64; 5]> {
     let mut numbers = std::str::from_utf8(reply).ok()?.split('.').map(str::parse);
     let mut next = || numbers.next()?.ok();
     Some([next()?, next()?, next()?, next()?, next()?])
 }
 
-fn take_arrived(local: &Rc<Local>) {
-    let arrived = local.own.arrived.take();
-    for Arrived {
+fn process_arrivals(local: &Rc<Local>) {
+    let arrived = local.state.shared_arrivals.take();
+    for InboxEvent {
         conn,
-        place,
+        slot,
         request,
-        word,
+        kind,
     } in arrived
     {
         let Some(pair) = local.pair(conn) else { continue };
-        match word {
-            Word::Message(message) => take(&pair.connection, &pair.conn, (place, request), *message),
-            Word::Again => over(&pair.connection, &pair.conn, (place, request), false),
-            Word::Gone => over(&pair.connection, &pair.conn, (place, request), true),
+        match kind {
+            InboxEventKind::Message(message) => {
+                on_message(&pair.connection, &pair.conn, (slot, request), *message)
+            }
+            InboxEventKind::RequestEnded => {
+                on_request_ended(&pair.connection, &pair.conn, (slot, request), false)
+            }
+            InboxEventKind::ConsumerMissing => {
+                on_request_ended(&pair.connection, &pair.conn, (slot, request), true)
+            }
         }
     }
-    local.own.batch.borrow_mut().send();
+    local.state.batch.borrow_mut().send();
 }
 
-fn take(
+fn on_message(
     connection: &Connection,
     conn: &Rc<Conn>,
-    (place, request): (usize, u64),
+    (slot, request): (usize, u64),
     (message, [consumer_seq, delivered]): (Message, [u64; 2]),
 ) {
     let skipped = connection.with_client(|client| {
-        let share = client.shares.as_mut()?.joined.get_mut(place)?;
-        share.requests.came(request);
-        let mut way = Way::new(&message, share.options);
-        let held = Held {
+        let share = client.shares.as_mut()?.joined.get_mut(slot)?;
+        share.requests.on_message(request);
+        let mut delivery = DeliveryOptions::new(&message, share.options);
+        let shared_delivery = SharedDelivery {
             consumer: Arc::clone(&share.consumer),
-            seq: message.seq & !OF_SHARED,
+            seq: message.seq & !SHARED_FLAG,
             consumer_seq,
             delivered,
         };
         // The consumer's leading wildcard matches `$` topics, but no member's does.
-        if share.options.is_wild && message.subject.starts_with(b"$") {
-            return Some((client.shelf.clone()?, held, AckKind::Ack));
+        if share.options.starts_with_wildcard && message.subject.starts_with(b"$") {
+            return Some((client.account_streams.clone()?, shared_delivery, AckKind::Ack));
         }
         // The client has left the group meanwhile.
         if share.filter.is_empty() {
-            return Some((client.shelf.clone()?, held, AckKind::Nak { delay_ns: 0 }));
+            return Some((
+                client.account_streams.clone()?,
+                shared_delivery,
+                AckKind::Nak { delay_ns: 0 },
+            ));
         }
-        (way.share, way.group) = (Some(Box::new(held)), share.group.clone());
-        client.outbox.wait(Arc::new(message), way);
+        (delivery.share, delivery.group) = (Some(Box::new(shared_delivery)), share.group.clone());
+        client.outbox.enqueue(Arc::new(message), delivery);
         None
     });
-    if let (Some((shelf, held, kind)), Some(store)) = (skipped.flatten(), connection.local.front.store()) {
-        say(&store, &shelf.messages, &held, kind);
+    if let (Some((account_streams, shared_delivery, kind)), Some(store)) =
+        (skipped.flatten(), connection.local.front.store())
+    {
+        send_ack(&store, &account_streams.messages, &shared_delivery, kind);
     }
     outbox::pump(connection, conn);
 }
 
 /// Handles the end of a pull request. If the consumer is missing, recreates it before pulling again.
-fn over(connection: &Connection, conn: &Rc<Conn>, (place, request): (usize, u64), is_gone: bool) {
-    let gone = connection.with_client(|client| {
-        let share = client.shares.as_mut()?.joined.get_mut(place)?;
-        match is_gone {
+fn on_request_ended(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    (slot, request): (usize, u64),
+    is_consumer_missing: bool,
+) {
+    let membership = connection.with_client(|client| {
+        let share = client.shares.as_mut()?.joined.get_mut(slot)?;
+        match is_consumer_missing {
             true => share.requests.clear(),
-            false => share.requests.over(request),
+            false => share.requests.finish(request),
         }
-        Some((client.shelf.clone()?, share.filter.clone()))
+        Some((client.account_streams.clone()?, share.filter.clone()))
     });
-    let (Some((shelf, filter)), true) = (gone.flatten(), is_gone) else {
-        return ask(connection);
+    let (Some((account_streams, filter)), true) = (membership.flatten(), is_consumer_missing) else {
+        return pull(connection);
     };
     let Some(store) = connection.local.front.store().filter(|_| !filter.is_empty()) else {
         return;
     };
     let (worker, conn) = (connection.local.worker.index(), conn.id());
     store.runtime.clone().spawn(async move {
-        if let Err(error) = store.make_share(&shelf.account.name, &filter).await {
+        if let Err(error) = store
+            .ensure_share_consumer(&account_streams.account.name, &filter)
+            .await
+        {
             tracing::warn!("shared subscription failed: {error}");
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         store.node.call(worker, move |_| {
             if let Some(pair) = Local::current().and_then(|local| local.pair(conn)) {
-                ask(&pair.connection);
+                pull(&pair.connection);
             }
         });
     });
 }
 
-impl Shares {
+impl SharedSubscriptions {
     /// Records a delivery under its packet ID.
-    pub(crate) fn opened(&mut self, id: u16, held: &Held) {
-        self.open.insert(id, held.clone());
+    pub(crate) fn track(&mut self, id: u16, shared_delivery: &SharedDelivery) {
+        self.in_flight.insert(id, shared_delivery.clone());
     }
 }
 
 /// Acknowledges a delivery to the group's consumer, once the client has it or, for QoS 2, its session has claimed it.
-pub(crate) fn done(connection: &Connection, id: u16) {
-    settle(connection, id, |_| AckKind::Ack);
+pub(crate) fn acknowledge(connection: &Connection, id: u16) {
+    finish_delivery(connection, id, |_| AckKind::Ack);
 }
 
 /// Leaves a message that this member may not receive to the others. Session maintenance removes it if no member, connected or
 /// not, may receive it.
 pub(crate) fn decline(connection: &Connection, id: u16) {
-    settle(connection, id, |held| AckKind::Nak {
+    finish_delivery(connection, id, |shared_delivery| AckKind::Nak {
         delay_ns: FIRST_DECLINE_DELAY_NS
-            .saturating_mul(1 << held.delivered.min(63))
+            .saturating_mul(1 << shared_delivery.delivered.min(63))
             .min(MAX_DECLINE_DELAY_NS),
     });
 }
 
 /// A share under which the client may receive a resent message. Session records do not say which one delivered it.
 pub(crate) fn permitting_group(client: &Client, message: &Message) -> Option<Arc<[u8]>> {
-    let shares = client.shares.as_ref().filter(|_| message.seq & OF_SHARED != 0)?;
+    let shares = client
+        .shares
+        .as_ref()
+        .filter(|_| message.seq & SHARED_FLAG != 0)?;
     let mut groups = shares.joined.iter().filter_map(|share| share.group.clone());
     groups.find(|group| message.check(&client.principal, Some(group)).is_ok())
 }
@@ -367,85 +407,114 @@ pub(crate) fn unclaimed(client: &Client) -> Vec<(u16, Box<str>)> {
     };
     let exactly_once = client
         .outbox
-        .open
+        .in_flight
         .iter()
         .filter(|open| open.qos == QoS::ExactlyOnce);
     exactly_once
-        .filter_map(|open| Some((open.id, Box::from(&*shares.open.get(&open.id)?.consumer))))
+        .filter_map(|open| Some((open.id, Box::from(&*shares.in_flight.get(&open.id)?.consumer))))
         .collect()
 }
 
-fn settle(connection: &Connection, id: u16, kind: impl FnOnce(&Held) -> AckKind) {
-    let done = connection.with_client(|client| {
-        let held = client.shares.as_mut()?.open.remove(&id)?;
-        Some((client.shelf.clone()?, held))
+fn finish_delivery(connection: &Connection, id: u16, kind: impl FnOnce(&SharedDelivery) -> AckKind) {
+    let found = connection.with_client(|client| {
+        let shared_delivery = client.shares.as_mut()?.in_flight.remove(&id)?;
+        Some((client.account_streams.clone()?, shared_delivery))
     });
-    if let (Some((shelf, held)), Some(store)) = (done.flatten(), connection.local.front.store()) {
-        say(&store, &shelf.messages, &held, kind(&held));
+    if let (Some((account_streams, shared_delivery)), Some(store)) =
+        (found.flatten(), connection.local.front.store())
+    {
+        send_ack(
+            &store,
+            &account_streams.messages,
+            &shared_delivery,
+            kind(&shared_delivery),
+        );
     }
 }
 
 /// Requeues the client's unacknowledged shared messages for the other members.
-pub(crate) fn give_back(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) {
-    connection.local.own.sharing.borrow_mut().remove(&conn.id());
-    let (Some(shares), Some(shelf)) = (&mut client.shares, &client.shelf) else {
+pub(crate) fn requeue_all(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) {
+    connection
+        .local
+        .state
+        .shared_members
+        .borrow_mut()
+        .remove(&conn.id());
+    let (Some(shares), Some(account_streams)) = (&mut client.shares, &client.account_streams) else {
         return;
     };
     let Some(store) = connection.local.front.store() else {
         return;
     };
-    let mut held = client
+    let mut deliveries = client
         .outbox
-        .take_shared(|id| shares.open.contains_key(&id) && !shares.claiming.contains(&id));
-    held.extend(
+        .take_shared(|id| shares.in_flight.contains_key(&id) && !shares.claiming.contains(&id));
+    deliveries.extend(
         shares
-            .open
+            .in_flight
             .extract_if(|id, _| !shares.claiming.contains(id))
-            .map(|(_, held)| held),
+            .map(|(_, deliveries)| deliveries),
     );
-    held.sort_by_key(|held| held.seq);
-    for held in held {
-        say(&store, &shelf.messages, &held, AckKind::Nak { delay_ns: 0 });
+    deliveries.sort_by_key(|deliveries| deliveries.seq);
+    for deliveries in deliveries {
+        send_ack(
+            &store,
+            &account_streams.messages,
+            &deliveries,
+            AckKind::Nak { delay_ns: 0 },
+        );
     }
 }
 
 /// Extends the ack deadlines of this worker's shared deliveries. With `reset_requests`, also pulls again, because the consumers
 /// may have lost their requests.
-pub(crate) fn tend(local: &Local, is_new: bool) {
+pub(crate) fn refresh_members(local: &Local, reset_requests: bool) {
     let Some(store) = local.front.store() else { return };
-    let sharing: Vec<u64> = local.own.sharing.borrow().iter().copied().collect();
-    for pair in sharing.into_iter().filter_map(|conn| local.pair(conn)) {
+    let members: Vec<u64> = local.state.shared_members.borrow().iter().copied().collect();
+    for pair in members.into_iter().filter_map(|conn| local.pair(conn)) {
         pair.connection.with_client(|client| {
-            let (Some(shares), Some(shelf)) = (&mut client.shares, &client.shelf) else {
+            let (Some(shares), Some(account_streams)) = (&mut client.shares, &client.account_streams) else {
                 return;
             };
-            let waiting = client.outbox.shared();
-            for held in shares.open.values().chain(waiting) {
-                say(&store, &shelf.messages, held, AckKind::Progress);
+            let waiting = client.outbox.queued_shared();
+            for shared_delivery in shares.in_flight.values().chain(waiting) {
+                send_ack(
+                    &store,
+                    &account_streams.messages,
+                    shared_delivery,
+                    AckKind::Progress,
+                );
             }
-            if is_new {
+            if reset_requests {
                 shares.joined.iter_mut().for_each(|share| share.requests.clear());
             }
         });
-        ask(&pair.connection);
+        pull(&pair.connection);
     }
 }
 
-pub(super) fn say(store: &Store, messages: &mainstem_streams::StreamRef, held: &Held, kind: AckKind) {
+pub(super) fn send_ack(
+    store: &Store,
+    messages: &mainstem_streams::StreamRef,
+    shared_delivery: &SharedDelivery,
+    kind: AckKind,
+) {
     let ack = Ack {
         kind,
-        stream_seq: held.seq,
-        consumer_seq: held.consumer_seq,
-        delivered: held.delivered,
+        stream_seq: shared_delivery.seq,
+        consumer_seq: shared_delivery.consumer_seq,
+        delivered: shared_delivery.delivered,
         reply: None,
-        asker: Bytes::new(),
+        requester: Bytes::new(),
     };
-    store.streams.say(messages, &held.consumer, Said::Ack(ack));
+    store
+        .streams
+        .send_to_consumer(messages, &shared_delivery.consumer, ConsumerInput::Ack(ack));
 }
 
 /// Whether a delivery belongs to the group rather than the session. A QoS 2 message passes to the session once recorded there.
-pub(crate) fn is_groups(seq: u64, qos: QoS) -> bool {
-    seq & OF_SHARED != 0 && qos != QoS::ExactlyOnce
+pub(crate) fn belongs_to_group(seq: u64, qos: QoS) -> bool {
+    seq & SHARED_FLAG != 0 && qos != QoS::ExactlyOnce
 }
 
 #[cfg(test)]
@@ -453,10 +522,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn handles_come_back() {
+    fn reply_subjects_round_trip() {
         let numbers = [7, u64::MAX, 0, 3, 9];
-        assert_eq!(handle(handle_of(numbers).as_bytes()), Some(numbers));
-        assert_eq!(handle(b"1.2.3"), None);
-        assert_eq!(handle(AGAIN), None);
+        assert_eq!(decode_reply(encode_reply(numbers).as_bytes()), Some(numbers));
+        assert_eq!(decode_reply(b"1.2.3"), None);
+        assert_eq!(decode_reply(REQUEST_ENDED), None);
     }
 }

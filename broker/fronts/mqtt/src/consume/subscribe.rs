@@ -6,18 +6,18 @@ use std::sync::Arc;
 
 use mainstem_core::{Conn, SubscribeError, subject};
 use mainstem_mqtt_store::store::MESSAGES;
-use mainstem_mqtt_store::subscription::{Options, Subjects, is_wild};
+use mainstem_mqtt_store::subscription::{Options, Subjects, starts_with_wildcard};
 use wire_mqtt::{Filter, QoS, ReasonCode, RetainHandling, Subscribe, Unsubscribe, encode};
 
 use crate::admin::sys;
 use crate::config::MqttConfig;
-use crate::connection::dispatch::{Step, Then};
+use crate::connection::dispatch::{Continuation, Step};
 use crate::connection::{Connection, WithClient};
-use crate::consume::retained::{self, Wanted};
+use crate::consume::retained::{self, ReplaySubscription};
 use crate::consume::shared;
 use crate::error::{CloseReason, code_of};
 use crate::session::client::filter_cost;
-use crate::session::persistence::{self, After};
+use crate::session::persistence::{self, AfterSave};
 
 /// Average [`filter_cost`] that a session can afford for [`max_filters`] subscriptions.
 const AVERAGE_FILTER_COST: usize = 512;
@@ -36,38 +36,41 @@ pub(crate) fn subscribe(
 ) -> Result<(), CloseReason> {
     let config = connection.local.front.config.load();
     if packet.filters().nth(max_filters(&config)).is_some() {
-        return Err(CloseReason::told(
+        return Err(CloseReason::with_text(
             ReasonCode::QUOTA_EXCEEDED,
             "too many topic filters in one SUBSCRIBE",
         ));
     }
-    let most = config.max_topic_levels;
-    let is_absurd = |filter: Filter<'_>| filter.filter.split('/').count() > most.min(subject::MAX_TOKENS);
-    if packet.filters().any(is_absurd) {
-        return Err(CloseReason::told(
+    let max_levels = config.max_topic_levels;
+    let has_too_many_levels =
+        |filter: Filter<'_>| filter.filter.split('/').count() > max_levels.min(subject::MAX_TOKENS);
+    if packet.filters().any(has_too_many_levels) {
+        return Err(CloseReason::with_text(
             ReasonCode::MALFORMED_PACKET,
             "topic filter exceeds mqtt.max_topic_levels",
         ));
     }
     let owned = |filter: Filter<'_>| (filter.filter.into(), Filter { filter: "", ..filter });
-    let answer = Answer {
+    let progress = PendingSubscribe {
         is_repeated: true,
         id: packet.id,
         subscription_id: packet.subscription_id,
         pending: packet.filters().map(owned).collect(),
-        ..Answer::default()
+        ..PendingSubscribe::default()
     };
-    add_when_routed(connection, conn, answer);
+    add_when_routed(connection, conn, progress);
     Ok(())
 }
 
 /// Waits, if necessary, until all nodes route other protocols' messages for these filters to sessions.
-fn add_when_routed(connection: &Connection, conn: &Rc<Conn>, answer: Answer) {
-    let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
-    let (Some(shelf), Some(store)) = (shelf, connection.local.front.store()) else {
-        return add_pending(connection, conn, answer);
+fn add_when_routed(connection: &Connection, conn: &Rc<Conn>, progress: PendingSubscribe) {
+    let account_streams = connection
+        .with_client(|client| client.account_streams.clone())
+        .flatten();
+    let (Some(account_streams), Some(store)) = (account_streams, connection.local.front.store()) else {
+        return add_pending(connection, conn, progress);
     };
-    let durable = answer
+    let durable = progress
         .pending
         .iter()
         .filter(|(_, options)| options.qos != QoS::AtMostOnce);
@@ -77,17 +80,19 @@ fn add_when_routed(connection: &Connection, conn: &Rc<Conn>, answer: Answer) {
             .filters
             .pop()
     });
-    let pending = shelf.route.widen(&store, filters);
+    let pending = account_streams.route.begin_announcements(&store, filters);
     if pending.is_empty() {
-        return add_pending(connection, conn, answer);
+        return add_pending(connection, conn, progress);
     }
-    let announced = store.runtime.spawn(Arc::clone(&shelf.route).announce(pending));
+    let announced = store
+        .runtime
+        .spawn(Arc::clone(&account_streams.route).announce(pending));
     connection.session.borrow_mut().step = Some(Step::new(async move {
         let announced = announced.await;
-        let then: Then = Box::new(move |connection, conn| {
+        let then: Continuation = Box::new(move |connection, conn| {
             let announced = announced.map_err(|_| CloseReason::code(ReasonCode::UNSPECIFIED_ERROR))?;
-            announced.map_err(|error| CloseReason::told(code_of(&error), error.to_string()))?;
-            add_pending(connection, conn, answer);
+            announced.map_err(|error| CloseReason::with_text(code_of(&error), error.to_string()))?;
+            add_pending(connection, conn, progress);
             Ok(())
         });
         then
@@ -95,18 +100,18 @@ fn add_when_routed(connection: &Connection, conn: &Rc<Conn>, answer: Answer) {
 }
 
 /// Adds the filters of a SUBSCRIBE, over several turns if they are many.
-fn add_pending(connection: &Connection, conn: &Rc<Conn>, mut answer: Answer) {
+fn add_pending(connection: &Connection, conn: &Rc<Conn>, mut progress: PendingSubscribe) {
     let mut cost = 0;
     while cost < TURN_COST
-        && let Some((filter, options)) = answer.pending.pop_front()
+        && let Some((filter, options)) = progress.pending.pop_front()
     {
         cost += filter_cost(&filter);
         let filter = Filter {
             filter: &filter,
             ..options
         };
-        let added = add(connection, conn, &filter, &mut answer);
-        answer.codes.push(match added {
+        let added = add(connection, conn, &filter, &mut progress);
+        progress.codes.push(match added {
             Ok(qos) => [
                 ReasonCode::GRANTED_QOS_0,
                 ReasonCode::GRANTED_QOS_1,
@@ -117,19 +122,19 @@ fn add_pending(connection: &Connection, conn: &Rc<Conn>, mut answer: Answer) {
     }
     if cost >= TURN_COST {
         connection.session.borrow_mut().step = Some(Step::next_turn(Box::new(|connection, conn| {
-            add_pending(connection, conn, answer);
+            add_pending(connection, conn, progress);
             Ok(())
         })));
-    } else if answer.groups.is_empty() {
-        finish(connection, conn, answer);
+    } else if progress.groups.is_empty() {
+        finish(connection, conn, progress);
     } else {
-        join_groups(connection, answer);
+        join_groups(connection, progress);
     }
 }
 
 /// A SUBSCRIBE in progress: its reason codes so far, and the work remaining before and after SUBACK.
 #[derive(Default)]
-struct Answer {
+struct PendingSubscribe {
     id: u16,
     subscription_id: u32,
     /// Filters that are still to be added, with their options.
@@ -138,32 +143,38 @@ struct Answer {
     /// Whether every filter so far was already subscribed to with the same options.
     is_repeated: bool,
     /// Subscriptions that get retained messages, keyed by filter so that a repeated one is replayed once.
-    wanted: BTreeMap<Box<str>, Wanted>,
+    replays: BTreeMap<Box<str>, ReplaySubscription>,
     /// Shared subscriptions that need a consumer, each with its index in `codes`.
     groups: Vec<(usize, Box<str>)>,
 }
 
 /// Creates the consumers of the shared subscriptions, joins their groups, and finishes the SUBSCRIBE.
-fn join_groups(connection: &Connection, mut answer: Answer) {
-    let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
-    let (Some(shelf), Some(store)) = (shelf, connection.local.front.store()) else {
+fn join_groups(connection: &Connection, mut progress: PendingSubscribe) {
+    let account_streams = connection
+        .with_client(|client| client.account_streams.clone())
+        .flatten();
+    let (Some(account_streams), Some(store)) = (account_streams, connection.local.front.store()) else {
         return;
     };
-    let filters: Vec<Box<str>> = answer.groups.iter().map(|(_, filter)| filter.clone()).collect();
-    let made = store.runtime.clone().spawn(async move {
-        let mut made = Vec::new();
+    let filters: Vec<Box<str>> = progress.groups.iter().map(|(_, filter)| filter.clone()).collect();
+    let created = store.runtime.clone().spawn(async move {
+        let mut created = Vec::new();
         for filter in filters {
-            made.push(store.make_share(&shelf.account.name, &filter).await);
+            created.push(
+                store
+                    .ensure_share_consumer(&account_streams.account.name, &filter)
+                    .await,
+            );
         }
-        made
+        created
     });
     connection.session.borrow_mut().step = Some(Step::new(async move {
-        let made = made.await;
-        let then: Then = Box::new(move |connection, conn| {
-            let made = made.map_err(|_| CloseReason::code(ReasonCode::UNSPECIFIED_ERROR))?;
-            for ((at, filter), made) in std::mem::take(&mut answer.groups).into_iter().zip(made) {
+        let created = created.await;
+        let then: Continuation = Box::new(move |connection, conn| {
+            let created = created.map_err(|_| CloseReason::code(ReasonCode::UNSPECIFIED_ERROR))?;
+            for ((index, filter), created) in std::mem::take(&mut progress.groups).into_iter().zip(created) {
                 let options = connection.with_client(|client| client.subscriptions.get(&filter).copied());
-                let joined = match (made.map_err(|error| code_of(&error)), options.flatten()) {
+                let joined = match (created.map_err(|error| code_of(&error)), options.flatten()) {
                     (Ok(()), Some(options)) => {
                         shared::join(connection, conn, &filter, options).map_err(refusal)
                     }
@@ -172,11 +183,11 @@ fn join_groups(connection: &Connection, mut answer: Answer) {
                     _ => Err(ReasonCode::UNSPECIFIED_ERROR),
                 };
                 if let Err(code) = joined {
-                    answer.codes[at] = code;
+                    progress.codes[index] = code;
                     remove(connection, conn, &filter);
                 }
             }
-            finish(connection, conn, answer);
+            finish(connection, conn, progress);
             Ok(())
         });
         then
@@ -184,25 +195,25 @@ fn join_groups(connection: &Connection, mut answer: Answer) {
 }
 
 /// Schedules the retained messages, and sends SUBACK once the session's subscriptions are saved.
-fn finish(connection: &Connection, conn: &Rc<Conn>, answer: Answer) {
-    if !answer.wanted.is_empty() {
-        let wanted: Vec<Wanted> = answer.wanted.into_values().collect();
-        sys::greet(connection, &wanted);
-        retained::request(connection, wanted);
+fn finish(connection: &Connection, conn: &Rc<Conn>, progress: PendingSubscribe) {
+    if !progress.replays.is_empty() {
+        let replays: Vec<ReplaySubscription> = progress.replays.into_values().collect();
+        sys::send_initial_values(connection, &replays);
+        retained::request(connection, replays);
     }
     let mut packet = Vec::new();
     let is_committed = connection.with_client(|client| {
-        encode::suback(&mut packet, client.version, answer.id, &answer.codes);
-        answer.is_repeated
-            && !answer.codes.iter().any(|code| code.is_error())
-            && !client.saved.holds_answers()
+        encode::suback(&mut packet, client.version, progress.id, &progress.codes);
+        progress.is_repeated
+            && !progress.codes.iter().any(|code| code.is_error())
+            && !client.saved.holds_responses()
     });
     match is_committed {
         Some(true) => connection
             .local
             .worker
             .enqueue(conn, |out| out.extend_from_slice(&packet)),
-        _ => persistence::save(connection, conn, Some(After::Say(packet))),
+        _ => persistence::save(connection, conn, Some(AfterSave::Respond(packet))),
     }
 }
 
@@ -219,53 +230,53 @@ fn add(
     connection: &Connection,
     conn: &Rc<Conn>,
     filter: &Filter<'_>,
-    answer: &mut Answer,
+    progress: &mut PendingSubscribe,
 ) -> Result<QoS, ReasonCode> {
     let config = connection.local.front.config.load();
     if filter.filter.len() > config.max_topic_bytes {
         return Err(ReasonCode::TOPIC_FILTER_INVALID);
     }
     let max_cost = max_filters(&config).saturating_mul(AVERAGE_FILTER_COST);
-    let known = connection.with_client(|client| {
+    let client_state = connection.with_client(|client| {
         let old = client.subscriptions.get(filter.filter).copied();
         let is_full = old.is_none()
             && (client.subscriptions.len() >= config.max_subscriptions
                 || client.filter_cost + filter_cost(filter.filter) > max_cost);
-        (old, is_full, client.shelf.clone(), client.is_bridge)
+        (old, is_full, client.account_streams.clone(), client.is_bridge)
     });
-    let (old, is_full, shelf, is_bridge) = known.ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
+    let (old, is_full, account_streams, is_bridge) = client_state.ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
     if is_full {
         return Err(ReasonCode::QUOTA_EXCEEDED);
     }
     let options = Options {
-        qos: match shelf {
+        qos: match account_streams {
             Some(_) => filter.qos,
             None => QoS::AtMostOnce,
         },
         no_local: filter.no_local || is_bridge,
         retain_as_published: filter.retain_as_published || is_bridge,
-        is_wild: is_wild(filter.filter),
-        is_above: false,
-        is_below: false,
-        subscription_id: answer.subscription_id,
+        starts_with_wildcard: starts_with_wildcard(filter.filter),
+        is_parent_level: false,
+        excludes_parent: false,
+        subscription_id: progress.subscription_id,
     };
     let options = authorize(connection, filter.filter, options).ok_or(refusal(SubscribeError::Forbidden))?;
-    answer.is_repeated &= old == Some(options);
+    progress.is_repeated &= old == Some(options);
     // Keep the replaced subscription's pending messages.
     let since = old.filter(|old| old.qos != QoS::AtMostOnce).map(|_| 0);
     let Subjects { group, filters } =
         set(connection, conn, filter.filter, options, since).map_err(refusal)?;
-    let is_wanted = match filter.retain_handling {
+    let sends_retained = match filter.retain_handling {
         RetainHandling::Send => true,
         RetainHandling::SendIfNew => old.is_none(),
         RetainHandling::DontSend => false,
     };
-    if is_wanted && group.is_none() && shelf.is_some() {
-        answer.wanted.insert(filter.filter.into(), (filters, options));
+    if sends_retained && group.is_none() && account_streams.is_some() {
+        progress.replays.insert(filter.filter.into(), (filters, options));
     } else if group.is_some() && options.qos != QoS::AtMostOnce {
-        answer.groups.push((answer.codes.len(), filter.filter.into()));
+        progress.groups.push((progress.codes.len(), filter.filter.into()));
     } else if group.is_some() {
-        shared::part(connection, conn, filter.filter);
+        shared::leave(connection, conn, filter.filter);
     }
     Ok(options.qos)
 }
@@ -287,21 +298,21 @@ fn set(
     if let Some(old) = old.flatten()
         && let Some(subjects) = old.subjects(filter)
     {
-        end(connection, conn, &subjects, old);
+        unregister(connection, conn, &subjects, old);
     }
     connection.with_client(|client| client.insert_subscription(filter, options));
-    let begun = begin(connection, conn, &subjects, options, since).inspect_err(|_| {
+    let feed_start = register(connection, conn, &subjects, options, since).inspect_err(|_| {
         remove(connection, conn, filter);
     })?;
-    if let (Some(since), None) = (begun, since) {
-        connection.with_client(|client| client.outbox.begin(filter, since));
+    if let (Some(since), None) = (feed_start, since) {
+        connection.with_client(|client| client.outbox.add_subscription(filter, since));
     }
     Ok(subjects)
 }
 
 /// Registers a subscription with the core and, for unshared QoS 1 and 2, with the feed. The feed skips messages up to `since`,
 /// which defaults to the stream's current end. Returns that sequence if the feed is used.
-fn begin(
+fn register(
     connection: &Connection,
     conn: &Rc<Conn>,
     subjects: &Subjects,
@@ -310,12 +321,15 @@ fn begin(
 ) -> Result<Option<u64>, SubscribeError> {
     let worker = &connection.local.worker;
     for (index, filter) in subjects.filters.iter().enumerate() {
-        let id = options.at(index).id(filter, subjects.group.as_deref());
+        let id = options.for_filter(index).id(filter, subjects.group.as_deref());
         worker.subscribe(conn, filter, subjects.group.as_deref(), &id)?;
     }
-    sys::subscribed(connection, conn, subjects);
-    let known = connection.with_client(|client| Some((client.shelf.clone()?, client.mark())));
-    let (Some((shelf, client)), Some(store)) = (known.flatten(), connection.local.front.store()) else {
+    sys::on_subscribe(connection, conn, subjects);
+    let client_state =
+        connection.with_client(|client| Some((client.account_streams.clone()?, client.publisher_mark())));
+    let (Some((account_streams, client)), Some(store)) =
+        (client_state.flatten(), connection.local.front.store())
+    else {
         return Ok(None);
     };
     if options.qos == QoS::AtMostOnce || subjects.group.is_some() {
@@ -323,34 +337,39 @@ fn begin(
     }
     let tail = match since {
         Some(_) => None,
-        None => store.streams.tail(&shelf.account.name, MESSAGES.name, 1).ok(),
+        None => store
+            .streams
+            .tail(&account_streams.account.name, MESSAGES.name, 1)
+            .ok(),
     };
-    let mut interests = connection.local.own.interests.borrow_mut();
-    let interest = interests.entry(shelf.account.id).or_default();
-    interest.position = interest
-        .position
-        .max(shelf.fed_from.load(std::sync::atomic::Ordering::Relaxed));
+    let mut interests = connection.local.state.interests.borrow_mut();
+    let interest = interests.entry(account_streams.account.id).or_default();
+    interest.position = interest.position.max(
+        account_streams
+            .feed_start_seq
+            .load(std::sync::atomic::Ordering::Relaxed),
+    );
     // Without a local replica, the feed's position is the best estimate of the stream's end.
     let since = since.or(tail.map(|tail| tail.last_seq()));
     let since = since.unwrap_or(interest.position.saturating_sub(1));
     for (index, filter) in subjects.filters.iter().enumerate() {
-        interest.add(filter, (conn.id(), client), options.at(index), since);
+        interest.add(filter, (conn.id(), client), options.for_filter(index), since);
     }
     Ok(Some(since))
 }
 
 /// Removes a subscription from the core and the feed.
-pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, subjects: &Subjects, options: Options) {
+pub(crate) fn unregister(connection: &Connection, conn: &Rc<Conn>, subjects: &Subjects, options: Options) {
     for (index, filter) in subjects.filters.iter().enumerate() {
-        let options = options.at(index);
+        let options = options.for_filter(index);
         if let Some(subscription) = conn.subscription(&options.id(filter, subjects.group.as_deref())) {
             connection.local.worker.unsubscribe(&subscription);
         }
-        let mut interests = connection.local.own.interests.borrow_mut();
+        let mut interests = connection.local.state.interests.borrow_mut();
         if subjects.group.is_none()
             && let Some(interest) = interests.get_mut(&conn.account())
         {
-            interest.remove(filter, conn.id(), options.is_above);
+            interest.remove(filter, conn.id(), options.is_parent_level);
         }
     }
 }
@@ -363,13 +382,13 @@ pub(crate) fn unsubscribe(connection: &Connection, conn: &Rc<Conn>, packet: &Uns
             false => ReasonCode::NO_SUBSCRIPTION_EXISTED,
         });
     }
-    let answer = connection.with_client(|client| {
-        let mut answer = Vec::new();
-        encode::unsuback(&mut answer, client.version, packet.id, &codes);
-        answer
+    let unsuback = connection.with_client(|client| {
+        let mut unsuback = Vec::new();
+        encode::unsuback(&mut unsuback, client.version, packet.id, &codes);
+        unsuback
     });
-    if let Some(answer) = answer {
-        persistence::save(connection, conn, Some(After::Say(answer)));
+    if let Some(unsuback) = unsuback {
+        persistence::save(connection, conn, Some(AfterSave::Respond(unsuback)));
     }
 }
 
@@ -378,13 +397,13 @@ pub(crate) fn remove(connection: &Connection, conn: &Rc<Conn>, filter: &str) -> 
     let old = connection.with_client(|client| client.remove_subscription(filter));
     let Some(old) = old.flatten() else { return false };
     if let Some(subjects) = old.subjects(filter) {
-        end(connection, conn, &subjects, old);
+        unregister(connection, conn, &subjects, old);
         connection.with_client(|client| {
-            client.outbox.end(filter);
+            client.outbox.remove_subscription(filter);
             client.replays.cancel(|filters| *filters == subjects.filters);
         });
     }
-    shared::part(connection, conn, filter);
+    shared::leave(connection, conn, filter);
     true
 }
 

@@ -21,15 +21,15 @@ const MAX_KEPT_BYTES: usize = 32 << 20;
 #[derive(Default)]
 pub(crate) struct Inbound {
     /// Pending acknowledgements, which are sent in the order of the publishes.
-    awaited: VecDeque<Awaited>,
+    awaited: VecDeque<PendingAck>,
     /// The publish number of the front of `awaited`.
-    first: u64,
+    first_number: u64,
     /// Unreleased QoS 2 packet IDs, each with a random nonce for its deduplication ID. A retransmission reuses the nonce.
     pub(crate) received: HashMap<u16, u32, foldhash::fast::RandomState>,
     /// Packet IDs retransmitted on this connection. A client may retransmit only once, after reconnecting.
     repeated: HashSet<u16, foldhash::fast::RandomState>,
     /// Packet IDs whose messages may or may not be stored, such as those from an earlier connection.
-    unsure: HashSet<u16, foldhash::fast::RandomState>,
+    unconfirmed: HashSet<u16, foldhash::fast::RandomState>,
     kept_bytes: usize,
     /// Set only in a cluster.
     pub(crate) pipeline: Option<Pipeline>,
@@ -45,11 +45,11 @@ pub(crate) struct Inbound {
     pub(crate) is_refused: bool,
 }
 
-struct Awaited {
+struct PendingAck {
     id: u16,
     qos: QoS,
     /// Number of writes whose outcome is still pending.
-    parts: u8,
+    pending_writes: u8,
     code: ReasonCode,
     /// Kept if it may have to be quarantined or recognized later, or is a retransmission.
     message: Option<Arc<Incoming>>,
@@ -57,10 +57,10 @@ struct Awaited {
     copies: Option<Copies>,
 }
 
-impl Awaited {
+impl PendingAck {
     fn attempt(&self, sessions: StreamId) -> Option<Attempt> {
         let copies = self.copies.as_ref()?;
-        let is_stored = self.parts == 0 && !self.code.is_error();
+        let is_stored = self.pending_writes == 0 && !self.code.is_error();
         Some(Attempt {
             fingerprint: self.message.as_ref()?.fingerprint(sessions),
             committed: if is_stored {
@@ -84,21 +84,21 @@ impl Inbound {
 
     /// Registers a publish that needs `pending_writes` writes, and is acknowledged with `code` if they succeed. Returns its
     /// publish number.
-    pub(crate) fn expect(&mut self, id: u16, qos: QoS, parts: u8, code: ReasonCode) -> u64 {
-        self.awaited.push_back(Awaited {
+    pub(crate) fn expect(&mut self, id: u16, qos: QoS, pending_writes: u8, code: ReasonCode) -> u64 {
+        self.awaited.push_back(PendingAck {
             id,
             qos,
-            parts,
+            pending_writes,
             code,
             message: None,
             copies: None,
         });
-        self.first + self.awaited.len() as u64 - 1
+        self.first_number + self.awaited.len() as u64 - 1
     }
 
-    fn awaited(&mut self, number: u64) -> Option<&mut Awaited> {
-        let at = usize::try_from(number.checked_sub(self.first)?).ok()?;
-        self.awaited.get_mut(at)
+    fn awaited(&mut self, number: u64) -> Option<&mut PendingAck> {
+        let index = usize::try_from(number.checked_sub(self.first_number)?).ok()?;
+        self.awaited.get_mut(index)
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -106,9 +106,9 @@ impl Inbound {
     }
 
     /// Makes the acknowledgement wait for one more write.
-    pub(crate) fn add_part(&mut self, number: u64) {
+    pub(crate) fn add_write(&mut self, number: u64) {
         if let Some(awaited) = self.awaited(number) {
-            awaited.parts += 1;
+            awaited.pending_writes += 1;
         }
     }
 
@@ -157,12 +157,12 @@ impl Inbound {
     /// Restores the unreleased packet IDs of a resumed session.
     pub(crate) fn resume(&mut self, received: Vec<(u16, u32)>) {
         self.received = received.into_iter().collect();
-        self.unsure = self.received.keys().copied().collect();
+        self.unconfirmed = self.received.keys().copied().collect();
     }
 
     /// Returns the nonce of a retransmitted QoS 2 message, if its first attempt may not have been stored.
-    pub(crate) fn take_unsure(&mut self, id: u16) -> Option<u32> {
-        self.unsure
+    pub(crate) fn take_unconfirmed(&mut self, id: u16) -> Option<u32> {
+        self.unconfirmed
             .remove(&id)
             .then(|| self.received.get(&id).copied())
             .flatten()
@@ -177,7 +177,7 @@ impl Inbound {
     pub(crate) fn release(&mut self, id: u16) {
         self.received.remove(&id);
         self.repeated.remove(&id);
-        self.unsure.remove(&id);
+        self.unconfirmed.remove(&id);
     }
 
     /// Frees the packet ID of a refused QoS 2 message. Returns whether the session changed.
@@ -197,9 +197,9 @@ impl Inbound {
     }
 
     /// Records the outcome of one of a publish's writes.
-    pub(crate) fn done(&mut self, number: u64, code: ReasonCode) {
+    pub(crate) fn on_write_done(&mut self, number: u64, code: ReasonCode) {
         if let Some(awaited) = self.awaited(number) {
-            awaited.parts = awaited.parts.saturating_sub(1);
+            awaited.pending_writes = awaited.pending_writes.saturating_sub(1);
             if code.is_error() {
                 awaited.code = code;
             }
@@ -207,9 +207,12 @@ impl Inbound {
     }
 
     /// Appends the acknowledgements that are due.
-    pub(crate) fn answer(&mut self, out: &mut Vec<u8>, version: Version) {
-        while self.awaited.front().is_some_and(|awaited| awaited.parts == 0)
-            && let Some(Awaited {
+    pub(crate) fn write_due_acks(&mut self, out: &mut Vec<u8>, version: Version) {
+        while self
+            .awaited
+            .front()
+            .is_some_and(|awaited| awaited.pending_writes == 0)
+            && let Some(PendingAck {
                 id,
                 qos,
                 code,
@@ -217,11 +220,11 @@ impl Inbound {
                 ..
             }) = self.awaited.pop_front()
         {
-            self.first += 1;
+            self.first_number += 1;
             self.kept_bytes -= message.map_or(0, |message| message.payload.len());
             if qos == QoS::ExactlyOnce {
                 if code == ReasonCode::QUOTA_EXCEEDED && self.retries_when_full {
-                    self.unsure.insert(id);
+                    self.unconfirmed.insert(id);
                 } else if code.is_error() {
                     self.received.remove(&id);
                 }
@@ -238,17 +241,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_keep_the_order_of_the_publishes() {
+    fn acks_keep_the_order_of_the_publishes() {
         let mut inbound = Inbound::default();
-        let first = inbound.expect(7, QoS::AtLeastOnce, 2, ReasonCode::SUCCESS);
+        let first_number = inbound.expect(7, QoS::AtLeastOnce, 2, ReasonCode::SUCCESS);
         let second = inbound.expect(8, QoS::AtLeastOnce, 1, ReasonCode::SUCCESS);
         let mut out = Vec::new();
-        inbound.done(second, ReasonCode::SUCCESS);
-        inbound.done(first, ReasonCode::SUCCESS);
-        inbound.answer(&mut out, Version::V3_1_1);
+        inbound.on_write_done(second, ReasonCode::SUCCESS);
+        inbound.on_write_done(first_number, ReasonCode::SUCCESS);
+        inbound.write_due_acks(&mut out, Version::V3_1_1);
         assert!(out.is_empty());
-        inbound.done(first, ReasonCode::SUCCESS);
-        inbound.answer(&mut out, Version::V3_1_1);
+        inbound.on_write_done(first_number, ReasonCode::SUCCESS);
+        inbound.write_due_acks(&mut out, Version::V3_1_1);
         assert_eq!(out, [0x40, 2, 0, 7, 0x40, 2, 0, 8]);
     }
 }

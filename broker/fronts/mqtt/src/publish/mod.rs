@@ -14,17 +14,17 @@ use mainstem_core::{Conn, Publisher, subject};
 use mainstem_message::mqtt::{self, Envelope};
 use mainstem_mqtt_store::publish::{API_PREFIX, is_reserved};
 use mainstem_mqtt_store::resends;
-use mainstem_mqtt_store::store::Shelf;
+use mainstem_mqtt_store::store::AccountStreams;
 use mainstem_record::Origin;
 use mainstem_routing::{Authorized, Message, publish_live};
 use wire_mqtt::{Packet, Parsed, Properties, Property, Publish, QoS, ReasonCode, Version, encode, parse};
 
-use crate::connection::in_process::is_inside;
+use crate::connection::in_process::is_in_process;
 use crate::connection::{Connection, WithClient};
 use crate::error::CloseReason;
 use crate::front::count;
-use crate::publish::storing::{Accepted, Incoming, NOBODY};
-use crate::session::persistence::{self, After};
+use crate::publish::storing::{Accepted, Incoming, NO_ACK};
+use crate::session::persistence::{self, AfterSave};
 
 /// The core's limit on subject tokens also bounds topic levels.
 const MAX_LEVELS: usize = subject::MAX_TOKENS;
@@ -34,14 +34,14 @@ const MAX_PROPERTIES: usize = 4_096;
 
 /// The size and reply subject of a message, for checking limits and permissions.
 #[derive(Clone)]
-pub(crate) struct Summary {
+pub(crate) struct PublishSummary {
     bytes: usize,
     properties: usize,
     /// The subject of the response topic; empty if there is none.
     reply: Vec<u8>,
 }
 
-impl Summary {
+impl PublishSummary {
     pub(crate) fn of(payload: &[u8], properties: Properties<'_>) -> Self {
         let mut summary = Self {
             bytes: payload.len(),
@@ -65,14 +65,14 @@ impl Summary {
     }
 
     pub(crate) fn check_size(&self, max_payload: usize) -> Result<(), CloseReason> {
-        let why = if self.bytes > max_payload {
+        let text = if self.bytes > max_payload {
             "message exceeds the account's max_payload"
         } else if self.properties > MAX_PROPERTIES {
             "message has too many properties"
         } else {
             return Ok(());
         };
-        Err(CloseReason::told(ReasonCode::PACKET_TOO_LARGE, why))
+        Err(CloseReason::with_text(ReasonCode::PACKET_TOO_LARGE, text))
     }
 
     pub(crate) fn has_reserved_reply(&self) -> bool {
@@ -90,7 +90,7 @@ pub(crate) fn is_plain(publish: &Publish<'_>, max_payload: usize) -> bool {
 }
 
 /// Publishes a plain message and the following plain ones with the same topic. Returns the offset of the next packet.
-pub(crate) fn run(
+pub(crate) fn publish_run(
     connection: &Connection,
     conn: &Rc<Conn>,
     (data, shared): (&[u8], Option<&Bytes>),
@@ -115,7 +115,7 @@ pub(crate) fn run(
                 messages += 1;
             }
             _ => {
-                connection.local.own.traffic.took_run(messages);
+                connection.local.state.traffic.count_publish_run(messages);
                 connection.count(|traffic| traffic.in_msgs += messages as u64);
                 return Ok(at);
             }
@@ -127,7 +127,7 @@ pub(crate) fn subject_of(connection: &Connection, topic: &str) -> Result<Vec<u8>
     let config = connection.local.front.config.load();
     let levels = 1 + topic.bytes().filter(|&byte| byte == b'/').count();
     if topic.len() > config.max_topic_bytes || levels > config.max_topic_levels.min(MAX_LEVELS) {
-        return Err(CloseReason::told(
+        return Err(CloseReason::with_text(
             ReasonCode::TOPIC_NAME_INVALID,
             "topic exceeds mqtt.max_topic or mqtt.max_topic_levels",
         ));
@@ -144,22 +144,22 @@ pub(crate) fn publish(
     packet: &Publish<'_>,
 ) -> Result<(), CloseReason> {
     let topic = resolve_alias(connection, packet)?;
-    let known = connection.with_client(|client| {
-        let publisher = client.uses_no_local.then(|| client.mark());
+    let client_state = connection.with_client(|client| {
+        let publisher = client.uses_no_local.then(|| client.publisher_mark());
         (
             client.version,
-            client.shelf.clone(),
+            client.account_streams.clone(),
             publisher,
             client.max_payload,
         )
     });
-    let Some((version, shelf, publisher, max_payload)) = known else {
+    let Some((version, account_streams, publisher, max_payload)) = client_state else {
         return Ok(());
     };
-    if shelf.is_none() && packet.qos != QoS::AtMostOnce {
+    if account_streams.is_none() && packet.qos != QoS::AtMostOnce {
         return Err(CloseReason::code(ReasonCode::QOS_NOT_SUPPORTED));
     }
-    if shelf.is_none() && packet.retain {
+    if account_streams.is_none() && packet.retain {
         return Err(CloseReason::code(ReasonCode::RETAIN_NOT_SUPPORTED));
     }
     let earlier = (packet.qos != QoS::AtMostOnce)
@@ -167,22 +167,22 @@ pub(crate) fn publish(
         .flatten()
         .flatten()
         .filter(|_| packet.dup && packet.qos == QoS::AtLeastOnce);
-    let again = match packet.qos {
-        QoS::ExactlyOnce => connection.with_client(|client| client.inbound.take_unsure(packet.id)),
+    let unconfirmed_nonce = match packet.qos {
+        QoS::ExactlyOnce => connection.with_client(|client| client.inbound.take_unconfirmed(packet.id)),
         _ => None,
     };
-    let again = again.flatten();
-    if packet.qos != QoS::AtMostOnce && again.is_none() && !is_new(connection, conn, packet)? {
+    let unconfirmed_nonce = unconfirmed_nonce.flatten();
+    if packet.qos != QoS::AtMostOnce && unconfirmed_nonce.is_none() && !is_new(connection, conn, packet)? {
         return Ok(());
     }
-    let summary = Summary::of(packet.payload, packet.properties);
+    let summary = PublishSummary::of(packet.payload, packet.properties);
     let subject = match summary
         .check_size(max_payload)
         .and_then(|()| subject_of(connection, &topic))
     {
         Ok(subject) => subject,
         // A disconnected bridge would be sent the same message again, and never get past it.
-        Err(CloseReason::Told { code, .. }) if is_inside(connection) => {
+        Err(CloseReason::WithCode { code, .. }) if is_in_process(connection) => {
             refuse(connection, conn, packet, code);
             return Ok(());
         }
@@ -199,7 +199,9 @@ pub(crate) fn publish(
     };
     let headers = mqtt::encode(envelope, packet.properties.iter());
     let code = match packet.qos == QoS::AtLeastOnce
-        && shelf.as_ref().is_some_and(|shelf| is_for_nobody(shelf, &subject))
+        && account_streams
+            .as_ref()
+            .is_some_and(|account_streams| has_no_recipients(account_streams, &subject))
     {
         true => ReasonCode::NO_MATCHING_SUBSCRIBERS,
         false => ReasonCode::SUCCESS,
@@ -213,7 +215,7 @@ pub(crate) fn publish(
             ..Message::default()
         };
         if mainstem_routing::publish(
-            storing::sender(connection, conn, shelf.as_deref()),
+            storing::sender(connection, conn, account_streams.as_deref()),
             &message,
             None,
         )
@@ -223,15 +225,18 @@ pub(crate) fn publish(
         }
         return Ok(());
     }
-    let earlier = earlier.zip(shelf.as_ref()).and_then(|(attempt, shelf)| {
-        let fingerprint = resends::fingerprint(shelf.sessions.id(), &subject, &headers, packet.payload);
-        (fingerprint == attempt.fingerprint).then_some(attempt.committed)
-    });
-    let is_retained_first = packet.retain && retain::goes_first(connection, &subject);
+    let earlier = earlier
+        .zip(account_streams.as_ref())
+        .and_then(|(attempt, account_streams)| {
+            let fingerprint =
+                resends::fingerprint(account_streams.sessions.id(), &subject, &headers, packet.payload);
+            (fingerprint == attempt.fingerprint).then_some(attempt.committed)
+        });
+    let is_retained_first = packet.retain && retain::writes_before_routing(connection, &subject);
     let incoming = connection.with_client(|client| {
-        let mut msg_id = connection.facts.message_id();
+        let mut msg_id = connection.info.message_id();
         if packet.qos == QoS::ExactlyOnce {
-            let number = again.unwrap_or_else(rand::random);
+            let number = unconfirmed_nonce.unwrap_or_else(rand::random);
             client.inbound.received.insert(packet.id, number);
             if msg_id.is_empty() {
                 msg_id = format!("mqtt/{}/{}/{number}", client.id, packet.id).into_bytes();
@@ -243,10 +248,10 @@ pub(crate) fn publish(
             payload: packet.payload.to_vec(),
             qos: packet.qos,
             needs_retaining: packet.retain && !is_retained_first,
-            is_resent: again.is_some() || earlier.is_some(),
+            is_resent: unconfirmed_nonce.is_some() || earlier.is_some(),
             committed: earlier.unwrap_or_default(),
             number: match packet.qos {
-                QoS::AtMostOnce => NOBODY,
+                QoS::AtMostOnce => NO_ACK,
                 qos => client.inbound.expect(packet.id, qos, 1, code),
             },
             msg_id,
@@ -256,20 +261,25 @@ pub(crate) fn publish(
         }
         incoming
     });
-    if let (Some(incoming), Some(shelf)) = (incoming, shelf) {
+    if let (Some(incoming), Some(account_streams)) = (incoming, account_streams) {
         if is_retained_first {
-            retain::write(connection, conn, &shelf, &incoming);
+            retain::write(connection, conn, &account_streams, &incoming);
         }
         if !retain::defer(connection, &incoming) {
-            route(connection, conn, &shelf, incoming);
+            route(connection, conn, &account_streams, incoming);
         }
     }
     Ok(())
 }
 
 /// Sends a message to live subscribers and durable destinations.
-fn route(connection: &Connection, conn: &Rc<Conn>, shelf: &Shelf, incoming: Arc<Incoming>) {
-    let sender = storing::sender(connection, conn, Some(shelf));
+fn route(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    account_streams: &AccountStreams,
+    incoming: Arc<Incoming>,
+) {
+    let sender = storing::sender(connection, conn, Some(account_streams));
     let authorized = match incoming.is_resent {
         false => publish_live(sender, &incoming.message()).ok(),
         true => Authorized::check(conn, &incoming.subject)
@@ -278,16 +288,16 @@ fn route(connection: &Connection, conn: &Rc<Conn>, shelf: &Shelf, incoming: Arc<
     };
     let Some(authorized) = authorized else {
         let code = deny(connection);
-        connection.with_client(|client| client.inbound.done(incoming.number, code));
-        return answer(connection, conn);
+        connection.with_client(|client| client.inbound.on_write_done(incoming.number, code));
+        return send_due_acks(connection, conn);
     };
     if incoming.needs_retaining {
-        retain::write(connection, conn, shelf, &incoming);
+        retain::write(connection, conn, account_streams, &incoming);
     }
     let accepted = Accepted { authorized, incoming };
     match accepted.incoming.qos {
         // The packet ID is committed first, so that a retransmission is recognized.
-        QoS::ExactlyOnce => persistence::save(connection, conn, Some(After::Store(accepted))),
+        QoS::ExactlyOnce => persistence::save(connection, conn, Some(AfterSave::Store(accepted))),
         _ => storing::store(connection, conn, &accepted),
     }
 }
@@ -311,10 +321,10 @@ fn may_store_again(connection: &Connection, subject: &[u8]) -> bool {
 }
 
 /// Whether the subject has no subscriber or route, and the account has no stored sessions.
-fn is_for_nobody(shelf: &Shelf, subject: &[u8]) -> bool {
-    !shelf.has_sessions.load(Ordering::Relaxed)
-        && !shelf.account.has_interest(subject)
-        && !shelf.routes.has_route(subject)
+fn has_no_recipients(account_streams: &AccountStreams, subject: &[u8]) -> bool {
+    !account_streams.has_sessions.load(Ordering::Relaxed)
+        && !account_streams.account.has_interest(subject)
+        && !account_streams.routes.has_route(subject)
 }
 
 /// Returns the packet's topic, recording or resolving its topic alias.
@@ -322,41 +332,45 @@ fn resolve_alias(connection: &Connection, packet: &Publish<'_>) -> Result<Box<st
     if packet.topic_alias == 0 {
         return Ok(packet.topic.into());
     }
-    let most = connection.local.front.config.load().max_topic_aliases;
-    let at = usize::from(packet.topic_alias) - 1;
-    let known = connection.with_client(|client| {
-        if !packet.topic.is_empty() && packet.topic_alias <= most {
-            if client.aliases.len() <= at {
-                client.aliases.resize(at + 1, Box::default());
+    let max = connection.local.front.config.load().max_topic_aliases;
+    let index = usize::from(packet.topic_alias) - 1;
+    let client_state = connection.with_client(|client| {
+        if !packet.topic.is_empty() && packet.topic_alias <= max {
+            if client.incoming_aliases.len() <= index {
+                client.incoming_aliases.resize(index + 1, Box::default());
             }
-            client.aliases[at] = packet.topic.into();
+            client.incoming_aliases[index] = packet.topic.into();
         }
-        client.aliases.get(at).filter(|topic| !topic.is_empty()).cloned()
+        client
+            .incoming_aliases
+            .get(index)
+            .filter(|topic| !topic.is_empty())
+            .cloned()
     });
-    if packet.topic_alias > most {
+    if packet.topic_alias > max {
         return Err(CloseReason::code(ReasonCode::TOPIC_ALIAS_INVALID));
     }
-    let unknown = || CloseReason::told(ReasonCode::PROTOCOL_ERROR, "unknown topic alias");
-    known.flatten().ok_or_else(unknown)
+    let unknown = || CloseReason::with_text(ReasonCode::PROTOCOL_ERROR, "unknown topic alias");
+    client_state.flatten().ok_or_else(unknown)
 }
 
 /// Whether a QoS 1 or 2 publish is new. For a QoS 2 duplicate that was already acknowledged, repeats the PUBREC.
 fn is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Result<bool, CloseReason> {
-    let most = usize::from(connection.local.front.config.load().receive_maximum);
-    let known = connection.with_client(|client| {
+    let max = usize::from(connection.local.front.config.load().receive_maximum);
+    let client_state = connection.with_client(|client| {
         let inbound = &mut client.inbound;
         inbound.enforces_maximum &= !packet.dup;
         let is_known = packet.qos == QoS::ExactlyOnce && inbound.received.contains_key(&packet.id);
-        let is_beyond =
-            inbound.enforces_maximum && packet.qos == QoS::ExactlyOnce && inbound.received.len() >= most;
+        let exceeds_maximum =
+            inbound.enforces_maximum && packet.qos == QoS::ExactlyOnce && inbound.received.len() >= max;
         (
             is_known,
             is_known && !inbound.awaits(packet.id),
-            is_beyond,
+            exceeds_maximum,
             client.version,
         )
     });
-    let Some((is_known, is_answered, is_beyond, version)) = known else {
+    let Some((is_known, is_acknowledged, exceeds_maximum, version)) = client_state else {
         return Ok(false);
     };
     if is_known
@@ -364,18 +378,18 @@ fn is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Res
             .with_client(|client| client.inbound.may_repeat(packet.id))
             .unwrap_or(true)
     {
-        return Err(CloseReason::told(
+        return Err(CloseReason::with_text(
             ReasonCode::PROTOCOL_ERROR,
             "too many retransmissions of the same message",
         ));
     }
-    if is_answered {
+    if is_acknowledged {
         let worker = &connection.local.worker;
         worker.enqueue(conn, |out| {
             encode::pubrec(out, version, packet.id, ReasonCode::SUCCESS);
         });
     }
-    if is_beyond && !is_known {
+    if exceeds_maximum && !is_known {
         return Err(CloseReason::code(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED));
     }
     Ok(!is_known)
@@ -384,28 +398,28 @@ fn is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Res
 fn refuse(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>, code: ReasonCode) {
     if packet.qos != QoS::AtMostOnce {
         connection.with_client(|client| client.inbound.expect(packet.id, packet.qos, 0, code));
-        answer(connection, conn);
+        send_due_acks(connection, conn);
     }
 }
 
 /// Sends the PUBACKs and PUBRECs that are due.
-pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>) {
+pub(crate) fn send_due_acks(connection: &Connection, conn: &Rc<Conn>) {
     let worker = &connection.local.worker;
     worker.enqueue(conn, |out| {
-        connection.with_client(|client| client.inbound.answer(out, client.version));
+        connection.with_client(|client| client.inbound.write_due_acks(out, client.version));
     });
 }
 
 /// Handles PUBREL, which frees a QoS 2 packet ID in the session.
-pub(crate) fn released(connection: &Connection, conn: &Rc<Conn>, id: u16) {
-    let answered = connection.with_client(|client| {
+pub(crate) fn on_pubrel(connection: &Connection, conn: &Rc<Conn>, id: u16) {
+    let pubcomp = connection.with_client(|client| {
         // Respond even if the ID is unknown, which means that an earlier PUBCOMP was lost.
         client.inbound.release(id);
         let mut packet = Vec::new();
         encode::pubcomp(&mut packet, client.version, id, ReasonCode::SUCCESS);
         packet
     });
-    if let Some(packet) = answered {
-        persistence::save(connection, conn, Some(After::Say(packet)));
+    if let Some(packet) = pubcomp {
+        persistence::save(connection, conn, Some(AfterSave::Respond(packet)));
     }
 }

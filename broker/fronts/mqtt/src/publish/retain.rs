@@ -10,19 +10,19 @@ use std::time::Instant;
 
 use mainstem_core::Conn;
 use mainstem_mqtt_store::fence::Fence;
-use mainstem_mqtt_store::outcomes::{Kind, Ticket};
+use mainstem_mqtt_store::outcomes::{Ticket, TicketKind};
 use mainstem_mqtt_store::publish::{API_PREFIX, with_writer};
-use mainstem_mqtt_store::store::{self, RETAINED, Shelf};
+use mainstem_mqtt_store::store::{self, AccountStreams, RETAINED};
 use mainstem_mqtt_store::takeover;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
 use wire_mqtt::ReasonCode;
 
 use crate::connection::{Connection, WithClient};
-use crate::error::{CloseReason, ELSEWHERE};
+use crate::error::{CloseReason, TAKEN_OVER_REMOTELY};
 use crate::publish::route;
-use crate::publish::storing::{self, Incoming, NOBODY};
-use crate::session::persistence::{self, After};
+use crate::publish::storing::{self, Incoming, NO_ACK};
+use crate::session::persistence::{self, AfterSave};
 
 /// Publishes that wait for retained values to be committed.
 pub(crate) struct Deferred {
@@ -32,7 +32,7 @@ pub(crate) struct Deferred {
 }
 
 /// Whether the value is written before the message is routed, which needs a permission that is known in advance.
-pub(super) fn goes_first(connection: &Connection, subject: &[u8]) -> bool {
+pub(super) fn writes_before_routing(connection: &Connection, subject: &[u8]) -> bool {
     !subject.starts_with(API_PREFIX)
         && connection.with_client(|client| client.defers_publishes && client.principal.may_publish(subject))
             == Some(true)
@@ -54,19 +54,24 @@ pub(super) fn defer(connection: &Connection, incoming: &Arc<Incoming>) -> bool {
     queued.flatten().is_some()
 }
 
-pub(super) fn write(connection: &Connection, conn: &Rc<Conn>, shelf: &Shelf, incoming: &Incoming) {
+pub(super) fn write(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    account_streams: &AccountStreams,
+    incoming: &Incoming,
+) {
     let Some(store) = connection.local.front.store() else {
         return;
     };
     let kind = if incoming.payload.is_empty() {
-        Kind::Cleared
+        TicketKind::Cleared
     } else {
-        Kind::Retained
+        TicketKind::Retained
     };
     let ticket = storing::ticket(connection, conn, kind, incoming.number);
-    let mut is_awaited = incoming.number != NOBODY || kind == Kind::Cleared;
+    let mut is_awaited = incoming.number != NO_ACK || kind == TicketKind::Cleared;
     connection.with_client(|client| {
-        client.inbound.add_part(incoming.number);
+        client.inbound.add_write(incoming.number);
         if client.defers_publishes {
             let new = || {
                 Box::new(Deferred {
@@ -80,11 +85,11 @@ pub(super) fn write(connection: &Connection, conn: &Rc<Conn>, shelf: &Shelf, inc
         }
     });
     let subject = [RETAINED.prefix.as_bytes(), &incoming.subject].concat();
-    let headers = match store.streams.try_level_5() {
-        Some(_) => with_writer(&incoming.headers, store.start),
+    let headers = match store.streams.try_format_5() {
+        Some(_) => with_writer(&incoming.headers, store.process_id),
         None => incoming.headers.clone(),
     };
-    let fence = Fence::of(&store, (store.start, conn.id()));
+    let fence = Fence::of(&store, (store.process_id, conn.id()));
     let conditions = Conditions {
         msg_id: &incoming.msg_id,
         ..fence.conditions()
@@ -96,32 +101,42 @@ pub(super) fn write(connection: &Connection, conn: &Rc<Conn>, shelf: &Shelf, inc
     );
     let submitted = connection
         .local
-        .own
+        .state
         .batch
         .borrow_mut()
-        .to(&shelf.retained, 1, bytes)
+        .to(&account_streams.retained, 1, bytes)
         .map(|mut publishing| publishing.push(&message, if is_awaited { &encoded[..] } else { &[] }));
     if let Err(error) = submitted {
-        written(connection, conn, ticket, &Err(error));
+        on_written(connection, conn, ticket, &Err(error));
     }
 }
 
 /// Handles the outcome of a [`write`].
-pub(crate) fn written(connection: &Connection, conn: &Rc<Conn>, ticket: Ticket, result: &Result<u64, Error>) {
+pub(crate) fn on_written(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    ticket: Ticket,
+    result: &Result<u64, Error>,
+) {
     if let Err(Error::WrongLastSequence { .. }) = result {
-        return connection.close(CloseReason::told(ReasonCode::SESSION_TAKEN_OVER, ELSEWHERE));
+        return connection.close(CloseReason::with_text(
+            ReasonCode::SESSION_TAKEN_OVER,
+            TAKEN_OVER_REMOTELY,
+        ));
     }
-    if let (Kind::Cleared, &Ok(seq)) = (ticket.kind, result)
-        && let Some(shelf) = connection.with_client(|client| client.shelf.clone()).flatten()
+    if let (TicketKind::Cleared, &Ok(seq)) = (ticket.kind, result)
+        && let Some(account_streams) = connection
+            .with_client(|client| client.account_streams.clone())
+            .flatten()
         && let Some(store) = connection.local.front.store()
     {
         store
             .runtime
             .clone()
-            .spawn(async move { store.remove(&shelf.account.name, &RETAINED, seq).await });
+            .spawn(async move { store.remove(&account_streams.account.name, &RETAINED, seq).await });
     }
-    if ticket.number != NOBODY {
-        storing::told(connection, conn, ticket.number, result);
+    if ticket.number != NO_ACK {
+        storing::on_outcome(connection, conn, ticket.number, result);
     }
     let waited = connection.with_client(|client| {
         let deferred = client.inbound.deferred.as_mut()?;
@@ -129,15 +144,15 @@ pub(crate) fn written(connection: &Connection, conn: &Rc<Conn>, ticket: Ticket, 
         (deferred.writes == 0).then(|| deferred.since.elapsed())
     });
     let Some(waited) = waited.flatten() else { return };
-    if result.is_ok() && waited >= takeover::PATIENCE {
+    if result.is_ok() && waited >= takeover::HANDOVER_TIMEOUT {
         // This node may have been paused since the commit. Writing the session shows that the connection still owns it.
-        connection.with_client(|client| client.saved.is_kept |= client.saved.seq > 0);
-        return persistence::save(connection, conn, Some(After::Release));
+        connection.with_client(|client| client.saved.has_record |= client.saved.seq > 0);
+        return persistence::save(connection, conn, Some(AfterSave::Release));
     }
     release(connection, conn);
     // Another node can only take over and fence a connection that has a record, and a full store may have refused the first one.
     let needs_record = connection.with_client(|client| {
-        result.is_ok() && !client.is_id_assigned && !std::mem::replace(&mut client.saved.is_kept, true)
+        result.is_ok() && !client.is_id_assigned && !std::mem::replace(&mut client.saved.has_record, true)
     });
     if needs_record == Some(true) {
         persistence::save(connection, conn, None);
@@ -146,10 +161,11 @@ pub(crate) fn written(connection: &Connection, conn: &Rc<Conn>, ticket: Ticket, 
 
 /// Routes the deferred messages.
 pub(crate) fn release(connection: &Connection, conn: &Rc<Conn>) {
-    let taken = connection.with_client(|client| client.inbound.deferred.take().zip(client.shelf.clone()));
-    if let Some((deferred, shelf)) = taken.flatten() {
+    let taken =
+        connection.with_client(|client| client.inbound.deferred.take().zip(client.account_streams.clone()));
+    if let Some((deferred, account_streams)) = taken.flatten() {
         for incoming in deferred.messages {
-            route(connection, conn, &shelf, incoming);
+            route(connection, conn, &account_streams, incoming);
         }
         connection.wake();
     }

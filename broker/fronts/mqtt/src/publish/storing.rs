@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
-use mainstem_mqtt_store::outcomes::{Kind, Ticket};
-use mainstem_mqtt_store::publish::{API_PREFIX, set_aside};
+use mainstem_mqtt_store::outcomes::{Ticket, TicketKind};
+use mainstem_mqtt_store::publish::{API_PREFIX, quarantine};
 use mainstem_mqtt_store::resends;
-use mainstem_mqtt_store::store::Shelf;
+use mainstem_mqtt_store::store::AccountStreams;
 use mainstem_record::Origin;
 use mainstem_routing::{Ack, Authorized, Committed, Message, Sender, is_permanent, is_transient};
 use mainstem_streams::FrontId;
@@ -16,15 +16,15 @@ use mainstem_streams::command::StreamId;
 use mainstem_streams::error::Error;
 use wire_mqtt::{QoS, ReasonCode, Version};
 
-use crate::connection::dispatch::{Step, Then};
-use crate::connection::in_process::is_inside;
+use crate::connection::dispatch::{Continuation, Step};
+use crate::connection::in_process::is_in_process;
 use crate::connection::{Connection, WithClient, spawn_then};
 use crate::error::CloseReason;
 use crate::publish;
-use crate::session::persistence::{self, After};
+use crate::session::persistence::{self, AfterSave};
 
 /// The publish number of a QoS 0 message, which has no acknowledgement.
-pub(crate) const NOBODY: u64 = u64::MAX;
+pub(crate) const NO_ACK: u64 = u64::MAX;
 /// An MQTT 3 client resends a refused message as soon as it is disconnected, so this limits its rate of attempts.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
@@ -71,17 +71,17 @@ pub(crate) struct Accepted {
 
 /// Submits a message to its durable destinations.
 pub(crate) fn store(connection: &Connection, conn: &Rc<Conn>, Accepted { authorized, incoming }: &Accepted) {
-    let known = connection.with_client(|client| {
+    let client_state = connection.with_client(|client| {
         Some((
-            client.shelf.clone()?,
+            client.account_streams.clone()?,
             client.inbound.pipeline.clone(),
             client.version,
         ))
     });
-    let Some((shelf, pipeline, version)) = known.flatten() else {
+    let Some((account_streams, pipeline, version)) = client_state.flatten() else {
         return;
     };
-    let sender = sender(connection, conn, Some(&shelf));
+    let sender = sender(connection, conn, Some(&account_streams));
     if incoming.qos == QoS::AtMostOnce {
         authorized.store(sender, &incoming.message(), None);
         return;
@@ -98,12 +98,12 @@ pub(crate) fn store(connection: &Connection, conn: &Rc<Conn>, Accepted { authori
         copies: copies.as_ref(),
         is_retry: incoming.is_resent,
         pipeline: pipeline.as_ref(),
-        may_be_set_aside: version != Version::V5 || is_inside(connection),
+        may_quarantine: version != Version::V5 || is_in_process(connection),
         ..incoming.message()
     };
     let ack = Ack {
         front: FrontId::MQTT,
-        ticket: &ticket(connection, conn, Kind::Inbound, incoming.number).encode(),
+        ticket: &ticket(connection, conn, TicketKind::Inbound, incoming.number).encode(),
     };
     // The sessions' stream is always a destination, so only a resend can have none left.
     if !authorized.store(sender, &message, Some(ack)) {
@@ -114,12 +114,16 @@ pub(crate) fn store(connection: &Connection, conn: &Rc<Conn>, Accepted { authori
 pub(crate) fn sender<'a>(
     connection: &'a Connection,
     conn: &'a Rc<Conn>,
-    shelf: Option<&'a Shelf>,
+    account_streams: Option<&'a AccountStreams>,
 ) -> Sender<'a> {
-    Sender::new(&connection.local.worker, conn, shelf.map(|shelf| &shelf.routes))
+    Sender::new(
+        &connection.local.worker,
+        conn,
+        account_streams.map(|account_streams| &account_streams.routes),
+    )
 }
 
-pub(crate) fn ticket(connection: &Connection, conn: &Rc<Conn>, kind: Kind, number: u64) -> Ticket {
+pub(crate) fn ticket(connection: &Connection, conn: &Rc<Conn>, kind: TicketKind, number: u64) -> Ticket {
     Ticket {
         worker: connection.local.worker.index() as u16,
         conn: conn.id(),
@@ -129,25 +133,25 @@ pub(crate) fn ticket(connection: &Connection, conn: &Rc<Conn>, kind: Kind, numbe
 }
 
 /// Handles the outcome of one of a message's writes.
-pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result: &Result<u64, Error>) {
+pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, number: u64, result: &Result<u64, Error>) {
     let code = match result {
         Ok(_) => ReasonCode::SUCCESS,
         // The client resends after reconnecting.
         Err(error) if is_transient(error) => {
             connection.with_client(|client| client.inbound.is_refused = true);
-            return connection.close(CloseReason::told(
+            return connection.close(CloseReason::with_text(
                 ReasonCode::SERVER_UNAVAILABLE,
                 error.to_string(),
             ));
         }
         Err(error) if connection.with_client(|client| client.version) != Some(Version::V5) => {
             return match is_permanent(error) {
-                true => acknowledge_when_set_aside(connection, conn, number, error.clone()),
+                true => quarantine_and_acknowledge(connection, conn, number, error.clone()),
                 false => disconnect_later(connection, error),
             };
         }
         Err(error)
-            if (is_inside(connection) || connection.facts.embedded.is_some()) && is_permanent(error) =>
+            if (is_in_process(connection) || connection.info.embedded.is_some()) && is_permanent(error) =>
         {
             match error {
                 Error::SchemaViolation | Error::StreamSealed | Error::Counter(_) => {
@@ -157,13 +161,13 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result
             }
         }
         // A negative PUBREC frees the packet ID, so the client's next attempt would be a second message.
-        Err(error) if !is_inside(connection) && may_be_stored(connection, number, error) => {
+        Err(error) if !is_in_process(connection) && may_be_stored(connection, number, error) => {
             return disconnect_later(connection, error);
         }
         Err(_) => {
             connection.with_client(|client| {
-                if let Some(shelf) = &client.shelf {
-                    client.inbound.expect_retry(number, shelf.sessions.id());
+                if let Some(account_streams) = &client.account_streams {
+                    client.inbound.expect_retry(number, account_streams.sessions.id());
                 }
             });
             ReasonCode::QUOTA_EXCEEDED
@@ -173,14 +177,14 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result
         && connection.with_client(|client| client.inbound.release_refused(number, code)) == Some(true)
     {
         // The client may reuse the packet ID. If it survived a crash, the new message would count as a duplicate.
-        return persistence::save(connection, conn, Some(After::Refuse(number, code)));
+        return persistence::save(connection, conn, Some(AfterSave::Refuse(number, code)));
     }
     finish(connection, conn, number, code);
 }
 
 pub(crate) fn finish(connection: &Connection, conn: &Rc<Conn>, number: u64, code: ReasonCode) {
-    connection.with_client(|client| client.inbound.done(number, code));
-    publish::answer(connection, conn);
+    connection.with_client(|client| client.inbound.on_write_done(number, code));
+    publish::send_due_acks(connection, conn);
     connection.wake();
 }
 
@@ -200,34 +204,36 @@ fn disconnect_later(connection: &Connection, error: &Error) {
     connection.with_client(|client| client.inbound.is_refused = true);
     // The session record needs format 6 for the resend, and the delay leaves time to activate it.
     if let Some(store) = connection.local.front.store() {
-        store.streams.try_level_6();
+        store.streams.try_format_6();
     }
-    let reason = CloseReason::told(ReasonCode::QUOTA_EXCEEDED, error.to_string());
+    let reason = CloseReason::with_text(ReasonCode::QUOTA_EXCEEDED, error.to_string());
     connection.session.borrow_mut().step = Some(Step::new(async move {
         tokio::time::sleep(REFUSAL_DELAY).await;
-        let then: Then = Box::new(|_, _| Err(reason));
+        let then: Continuation = Box::new(|_, _| Err(reason));
         then
     }));
     connection.wake();
 }
 
 /// Quarantines a permanently refused message and then acknowledges it. Otherwise an MQTT 3 client would resend it forever.
-fn acknowledge_when_set_aside(connection: &Connection, conn: &Rc<Conn>, number: u64, error: Error) {
-    let known = connection.with_client(|client| {
+fn quarantine_and_acknowledge(connection: &Connection, conn: &Rc<Conn>, number: u64, error: Error) {
+    let client_state = connection.with_client(|client| {
         Some((
             client.inbound.kept(number)?,
-            client.shelf.clone()?,
+            client.account_streams.clone()?,
             client.id.clone(),
         ))
     });
-    let (Some((incoming, shelf, client_id)), Some(store)) = (known.flatten(), connection.local.front.store())
+    let (Some((incoming, account_streams, client_id)), Some(store)) =
+        (client_state.flatten(), connection.local.front.store())
     else {
         return disconnect_later(connection, &error);
     };
-    let work = async move { set_aside(&shelf.routes, &client_id, incoming.message(), &error).await };
+    let work =
+        async move { quarantine(&account_streams.routes, &client_id, incoming.message(), &error).await };
     spawn_then(&store, (connection, conn), work, move |open, result| {
         match (open, result) {
-            (Some((connection, conn)), Ok(())) => told(connection, conn, number, &Ok(0)),
+            (Some((connection, conn)), Ok(())) => on_outcome(connection, conn, number, &Ok(0)),
             (Some((connection, _)), Err(error)) => disconnect_later(connection, &error),
             (None, _) => {}
         }

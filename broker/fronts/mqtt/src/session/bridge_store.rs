@@ -6,8 +6,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use front_common::address;
 use mainstem_core::subject;
 use mainstem_message::mqtt::{self, Envelope};
-use mainstem_mqtt_store::message::OF_RETAINED;
-use mainstem_mqtt_store::store::{BRIDGES, MESSAGES, RETAINED, Shelf, Store};
+use mainstem_mqtt_store::message::RETAINED_FLAG;
+use mainstem_mqtt_store::store::{AccountStreams, BRIDGES, MESSAGES, RETAINED, Store};
 use mainstem_mqtt_store::subscription::Subjects;
 use mainstem_record::Origin;
 use mainstem_routing::{Message, Undeliverable};
@@ -17,8 +17,8 @@ use tokio::sync::OnceCell;
 use wire_mqtt::{Property, Version};
 
 use crate::connection::in_process::principal;
+use crate::consume::message::DeliveryOptions;
 use crate::consume::message::Encode;
-use crate::consume::message::Way;
 use crate::front::Front;
 use crate::session::client::Alias;
 
@@ -28,7 +28,7 @@ type Visitor<'a> = dyn FnMut(u64, &[u8]) + Send + 'a;
 /// One bridge's access to its account's streams. Every call fails while they are unavailable.
 pub struct BridgeStore {
     store: Arc<Store>,
-    shelf: Arc<Shelf>,
+    account_streams: Arc<AccountStreams>,
     bridge: String,
     /// `None` until all nodes support format 5.
     table: OnceCell<Option<StreamRef>>,
@@ -41,10 +41,12 @@ impl Front {
         let Some(store) = self.store_for(account) else {
             return Ok(None);
         };
-        let shelf = store.shelf(&self.node.accounts.get_or_create(account)).await?;
+        let account_streams = store
+            .account_streams(&self.node.accounts.get_or_create(account))
+            .await?;
         Ok(Some(BridgeStore {
             store,
-            shelf,
+            account_streams,
             bridge: bridge.to_owned(),
             table: OnceCell::new(),
         }))
@@ -66,43 +68,43 @@ impl Front {
 
 impl BridgeStore {
     fn account(&self) -> &str {
-        &self.shelf.account.name
+        &self.account_streams.account.name
     }
 
     /// Visits the matching retained messages as MQTT 5 PUBLISH packets. A leading wildcard matches `$` topics too.
     pub async fn retained(&self, filters: &[String], visit: &mut Visitor<'_>) -> Result<(), Error> {
-        let principal = principal(Arc::clone(&self.shelf.account));
+        let principal = principal(Arc::clone(&self.account_streams.account));
         let subjects = filters
             .iter()
-            .filter_map(|filter| Subjects::of(filter, subject::MAX_TOKENS));
+            .filter_map(|filter| Subjects::parse(filter, subject::MAX_TOKENS));
         let subjects: Vec<_> = subjects.flat_map(|subjects| subjects.filters).collect();
         let (mut last_page, mut has_more, mut packet) = (None, !subjects.is_empty(), Vec::new());
         while has_more {
             let (messages, page) = self
                 .store
-                .retained(&self.shelf, &subjects, last_page.as_ref())
+                .retained(&self.account_streams, &subjects, last_page.as_ref())
                 .await?;
             for message in messages {
                 packet.clear();
-                let way = Way {
+                let delivery = DeliveryOptions {
                     retain: true,
                     qos: message.qos,
-                    ..Way::default()
+                    ..DeliveryOptions::default()
                 };
                 if message
                     .encode(
                         &principal,
                         &mut packet,
                         (Version::V5, Alias::None),
-                        &way,
+                        &delivery,
                         (1, false),
                     )
                     .is_ok()
                 {
-                    visit(message.seq & !OF_RETAINED, &packet);
+                    visit(message.seq & !RETAINED_FLAG, &packet);
                 }
             }
-            has_more = page.is_cut;
+            has_more = page.has_more;
             last_page = Some(page);
         }
         Ok(())
@@ -113,7 +115,7 @@ impl BridgeStore {
     pub async fn retain(&self, topic: &str, payload: &[u8]) -> Result<(), Error> {
         let (subject, headers) = (subject_of(RETAINED.prefix, topic), event_headers(true));
         let stored = self.store.publish(
-            &self.shelf.retained,
+            &self.account_streams.retained,
             &subject,
             (&headers, payload),
             Conditions::default(),
@@ -124,11 +126,11 @@ impl BridgeStore {
     /// The sequence of the last message stored for any session; see [`Front::has_delivered`].
     #[crate::boxed]
     pub async fn last_message(&self) -> Result<u64, Error> {
-        self.store.end_of(self.account(), &MESSAGES).await
+        self.store.last_seq_of(self.account(), &MESSAGES).await
     }
 
     /// Stores an undeliverable message for operators; see [`Routes`](mainstem_routing::Routes).
-    pub async fn set_aside(
+    pub async fn quarantine(
         &self,
         reason: &str,
         topic: &str,
@@ -149,7 +151,7 @@ impl BridgeStore {
             topic,
             message,
         };
-        self.shelf.routes.set_aside(&item).await
+        self.account_streams.routes.quarantine(&item).await
     }
 
     /// Visits the bridge's rows, oldest first.
@@ -170,8 +172,8 @@ impl BridgeStore {
     #[crate::boxed]
     pub async fn put_row(&self, key: &str, value: &[u8]) -> Result<u64, Error> {
         let open = || async {
-            match self.store.streams.level_5().await? {
-                Some(_) => self.store.stream(self.account(), &BRIDGES).await.map(Some),
+            match self.store.streams.require_format_5().await? {
+                Some(_) => self.store.ensure_stream(self.account(), &BRIDGES).await.map(Some),
                 None => Ok(None),
             }
         };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::auth::Principal;
-use mainstem_mqtt_store::store::Shelf;
+use mainstem_mqtt_store::store::AccountStreams;
 use mainstem_mqtt_store::subscription::Options;
 use mainstem_mqtt_store::will::Will;
 use wire_mqtt::{Version, encode};
@@ -14,9 +14,9 @@ use wire_mqtt::{Version, encode};
 use crate::consume::outbox::Outbox;
 use crate::consume::overlap::Overlaps;
 use crate::consume::retained::Replays;
-use crate::consume::shared::Shares;
+use crate::consume::shared::SharedSubscriptions;
 use crate::publish::inbound::Inbound;
-use crate::session::persistence::Saved;
+use crate::session::persistence::SaveState;
 
 /// What each level of a filter adds to its cost, for its nodes in the subject tries.
 const LEVEL_COST: usize = 32;
@@ -32,15 +32,15 @@ pub(crate) struct Client {
     pub(crate) max_payload: usize,
     pub(crate) version: Version,
     /// The client is disconnected after this long without a packet: 1.5 times its keep alive.
-    pub(crate) patience: Option<Duration>,
+    pub(crate) keep_alive_timeout: Option<Duration>,
     /// Whether it is another broker's bridge. All its subscriptions get No Local and Retain As Published.
     pub(crate) is_bridge: bool,
     /// The client's Maximum Packet Size.
     pub(crate) max_packet_bytes: usize,
     /// Topics that the client has aliased. Index 0 is alias 1.
-    pub(crate) aliases: Vec<Box<str>>,
+    pub(crate) incoming_aliases: Vec<Box<str>>,
     /// Topic aliases for messages sent to the client.
-    pub(crate) own_aliases: RefCell<Aliases>,
+    pub(crate) outgoing_aliases: RefCell<Aliases>,
     pub(crate) will: Option<Will>,
     /// The session expiry interval.
     pub(crate) expiry_s: u32,
@@ -54,13 +54,13 @@ pub(crate) struct Client {
     pub(crate) defers_publishes: bool,
     pub(crate) inbound: Inbound,
     pub(crate) outbox: Outbox,
-    pub(crate) saved: Saved,
+    pub(crate) saved: SaveState,
     /// `None` until it joins a shared subscription.
-    pub(crate) shares: Option<Box<Shares>>,
+    pub(crate) shares: Option<Box<SharedSubscriptions>>,
     /// `None` if the account has no streams here, which limits the client to QoS 0.
-    pub(crate) shelf: Option<Arc<Shelf>>,
+    pub(crate) account_streams: Option<Arc<AccountStreams>>,
     /// Subjects of live messages delivered during a retained replay. Their retained values are older, and are skipped.
-    pub(crate) live: RefCell<Option<HashSet<Box<[u8]>>>>,
+    pub(crate) live_subjects: RefCell<Option<HashSet<Box<[u8]>>>>,
     pub(crate) replays: Replays,
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn filter_cost(filter: &str) -> usize {
 impl Client {
     pub(crate) fn insert_subscription(&mut self, filter: &str, options: Options) {
         if options.no_local && !std::mem::replace(&mut self.uses_no_local, true) {
-            let mark = self.mark();
+            let mark = self.publisher_mark();
             if let Some(will) = &mut self.will {
                 will.set_publisher(mark);
             }
@@ -95,7 +95,7 @@ impl Client {
     }
 
     /// A hash of the client ID that marks its messages, for No Local subscriptions.
-    pub(crate) fn mark(&self) -> u32 {
+    pub(crate) fn publisher_mark(&self) -> u32 {
         crc32c::crc32c(self.id.as_bytes())
     }
 }
@@ -103,7 +103,7 @@ impl Client {
 /// Outgoing topic aliases, assigned first come, first served up to the client's maximum.
 #[derive(Debug, Default)]
 pub(crate) struct Aliases {
-    most: u16,
+    max: u16,
     bytes: usize,
     numbers: HashMap<Box<[u8]>, u16, foldhash::fast::RandomState>,
 }
@@ -121,22 +121,22 @@ pub(crate) enum Alias {
 }
 
 impl Aliases {
-    pub(crate) fn new(most: u16) -> Self {
+    pub(crate) fn new(max: u16) -> Self {
         Self {
-            most,
+            max,
             ..Self::default()
         }
     }
 
-    pub(crate) fn are_wanted(&self) -> bool {
-        self.most > 0
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.max > 0
     }
 
-    pub(crate) fn of(&mut self, topic: &[u8]) -> Alias {
+    pub(crate) fn assign(&mut self, topic: &[u8]) -> Alias {
         if let Some(number) = self.numbers.get(topic) {
             return Alias::Known(*number);
         }
-        if self.numbers.len() >= usize::from(self.most) || self.bytes + topic.len() > MAX_ALIASED_BYTES {
+        if self.numbers.len() >= usize::from(self.max) || self.bytes + topic.len() > MAX_ALIASED_BYTES {
             return Alias::None;
         }
         let next = self.numbers.len() as u16 + 1;
@@ -146,7 +146,7 @@ impl Aliases {
     }
 
     /// Undoes the last assignment, because its packet was not sent.
-    pub(crate) fn take_back(&mut self, topic: &[u8], alias: Alias) {
+    pub(crate) fn roll_back(&mut self, topic: &[u8], alias: Alias) {
         if matches!(alias, Alias::New(_)) {
             self.numbers.remove(topic);
             self.bytes -= topic.len();

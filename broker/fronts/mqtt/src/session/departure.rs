@@ -6,7 +6,7 @@ use std::time::Duration;
 use mainstem_mqtt_store::fence::Fence;
 use mainstem_mqtt_store::journal;
 use mainstem_mqtt_store::record::Record;
-use mainstem_mqtt_store::store::{SESSIONS, Shelf, Store, session_subject};
+use mainstem_mqtt_store::store::{AccountStreams, SESSIONS, Store, session_subject};
 use mainstem_mqtt_store::will::Authorized;
 use mainstem_routing::is_transient;
 use mainstem_streams::command::StreamId;
@@ -18,13 +18,13 @@ use crate::session::client::Client;
 use crate::session::persistence;
 
 /// Wills and expiries that are due within this time get a local timer. The leader's index covers all deadlines.
-const SOON_S: u32 = 60;
+const MAX_TIMER_DELAY_S: u32 = 60;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The final writes of a closed connection. A new connection of the same client waits until it is dropped.
 pub(crate) struct Departure {
     store: Arc<Store>,
-    shelf: Arc<Shelf>,
+    account_streams: Arc<AccountStreams>,
     key: (StreamId, Vec<u8>),
     /// The process and the connection.
     owner: (u64, u64),
@@ -35,23 +35,28 @@ pub(crate) struct Departure {
 
 impl Drop for Departure {
     fn drop(&mut self) {
-        let mut parting = self.store.parting();
-        if parting.get(&self.key) == Some(&self.owner.1) {
-            parting.remove(&self.key);
+        let mut departing = self.store.departing();
+        if departing.get(&self.key) == Some(&self.owner.1) {
+            departing.remove(&self.key);
         }
     }
 }
 
 impl Departure {
-    pub(crate) fn new(store: Arc<Store>, shelf: Arc<Shelf>, client: &Client, conn: u64) -> Self {
-        let key = (shelf.sessions.id(), session_subject(&client.id));
-        store.parting().insert(key.clone(), conn);
+    pub(crate) fn new(
+        store: Arc<Store>,
+        account_streams: Arc<AccountStreams>,
+        client: &Client,
+        conn: u64,
+    ) -> Self {
+        let key = (account_streams.sessions.id(), session_subject(&client.id));
+        store.departing().insert(key.clone(), conn);
         Self {
-            owner: (store.start, conn),
-            seq: client.saved.is_settled().then_some(client.saved.seq),
+            owner: (store.process_id, conn),
+            seq: client.saved.is_idle().then_some(client.saved.seq),
             submitted: None,
             store,
-            shelf,
+            account_streams,
             key,
         }
     }
@@ -65,19 +70,19 @@ impl Departure {
         will: Option<Authorized>,
     ) {
         // Committing this proves that the connection was not replaced, and keeps the will across a crash.
-        let holder = will.as_ref().map(|will| Record {
-            attached: self.owner.0,
+        let with_will = will.as_ref().map(|will| Record {
+            attached_process: self.owner.0,
             conn: self.owner.1,
             will: Some(will.will().clone()),
             ..last.clone()
         });
-        let is_kept = |record: &Record| record.expiry_s > 0 || record.will.is_some();
+        let must_keep = |record: &Record| record.expiry_s > 0 || record.will.is_some();
         // The first write does not wait for the task, so that a shutdown includes it.
-        if let Some(first) = holder.as_ref().or(is_kept(&last).then_some(&last))
+        if let Some(first) = with_will.as_ref().or(must_keep(&last).then_some(&last))
             && self.seq.is_some()
         {
             let ticket = || {
-                let (ticket, outcome) = self.store.tickets.take();
+                let (ticket, outcome) = self.store.tickets.issue();
                 self.submitted = Some(outcome);
                 ticket
             };
@@ -86,27 +91,30 @@ impl Departure {
             }
         }
         self.store.runtime.clone().spawn(async move {
-            if let (Some(will), Some(holder)) = (will, holder) {
-                let Some(seq) = self.write(Some(&holder)).await else {
+            if let (Some(will), Some(with_will)) = (will, with_will) {
+                let Some(seq) = self.write(Some(&with_will)).await else {
                     return;
                 };
                 let fence = Fence::of(&self.store, self.owner);
-                let announced =
-                    self.store
-                        .announce(&self.shelf, &will, (&self.key.1, seq), fence.conditions());
+                let announced = self.store.publish_will(
+                    &self.account_streams,
+                    &will,
+                    (&self.key.1, seq),
+                    fence.conditions(),
+                );
                 match Box::pin(announced).await {
                     Ok(()) | Err(Error::WrongLastSequence { .. }) => {}
-                    Err(_) => last.will = holder.will,
+                    Err(_) => last.will = with_will.will,
                 }
             }
-            let is_owner = self.write(is_kept(&last).then_some(&last)).await.is_some();
+            let is_owner = self.write(must_keep(&last).then_some(&last)).await.is_some();
             let due_s = last
                 .will
                 .as_ref()
                 .map_or(last.expiry_s, |will| will.delay_s.min(last.expiry_s));
-            if is_owner && is_kept(&last) && last.attached == 0 && due_s <= SOON_S {
+            if is_owner && must_keep(&last) && last.attached_process == 0 && due_s <= MAX_TIMER_DELAY_S {
                 let review = Arc::clone(&self.store).review_after(
-                    Arc::clone(&self.shelf),
+                    Arc::clone(&self.account_streams),
                     self.key.1.clone(),
                     Duration::from_secs(due_s.into()),
                 );
@@ -138,19 +146,23 @@ impl Departure {
             self.seq = Some(outcome.await.unwrap_or(Err(Error::OutcomeUnknown))?.seq);
             return Ok(());
         }
-        let (store, account, subject) = (&self.store, &self.shelf.account.name, &self.key.1);
+        let (store, account, subject) = (&self.store, &self.account_streams.account.name, &self.key.1);
         if self.seq.is_none() {
-            store.streams.settle(account, SESSIONS.name).await;
+            store.streams.await_prior_publishes(account, SESSIONS.name).await;
             let row =
                 journal::get(store.table(account, &SESSIONS), &String::from_utf8_lossy(subject)).await?;
-            let is_own = |record: Record| (record.attached, record.conn) == self.owner;
+            let is_own = |record: Record| (record.attached_process, record.conn) == self.owner;
             self.seq = row
                 .filter(|row| Record::decode(&row.payload).is_some_and(is_own))
                 .map(|row| row.seq);
         }
         match (self.seq, record) {
             (Some(seq), Some(record)) => {
-                self.seq = Some(store.rewrite(&self.shelf, (subject, seq), record).await?)
+                self.seq = Some(
+                    store
+                        .rewrite(&self.account_streams, (subject, seq), record)
+                        .await?,
+                )
             }
             (Some(seq), None) => store.try_remove(account, &SESSIONS, seq).await?,
             (None, _) => {}

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use mainstem_core::Conn;
 use mainstem_mqtt_store::journal::{self, Journal, Subscriber};
 use mainstem_mqtt_store::message::Message;
-use mainstem_mqtt_store::outcomes::{Kind, Ticket};
+use mainstem_mqtt_store::outcomes::{Ticket, TicketKind};
 use mainstem_mqtt_store::record::{Extension, Record};
 use mainstem_mqtt_store::store::{self, MAX_ID_BYTES, session_subject};
 use mainstem_routing::is_transient;
@@ -19,38 +19,38 @@ use wire_mqtt::{QoS, ReasonCode};
 use crate::connection::authentication::owner_name;
 use crate::connection::connect;
 use crate::connection::{Connection, WithClient};
-use crate::consume::message::Way;
+use crate::consume::message::DeliveryOptions;
 use crate::consume::{claims, outbox, shared};
-use crate::error::{CloseReason, ELSEWHERE, code_of};
+use crate::error::{CloseReason, TAKEN_OVER_REMOTELY, code_of};
 use crate::publish::storing::Accepted;
 use crate::publish::{retain, storing};
 use crate::session::client::Client;
 
 #[derive(Default)]
-pub(crate) struct Saved {
+pub(crate) struct SaveState {
     /// Whether the session has a stored record to keep up to date.
-    pub(crate) is_kept: bool,
+    pub(crate) has_record: bool,
     /// Sequence of the current record, or 0. Writes are conditional on it, which detects a takeover.
     pub(crate) seq: u64,
     /// The actions that wait for the record in flight, if there is one.
-    in_flight: Option<Vec<After>>,
-    next: Vec<After>,
-    is_wanted: bool,
+    in_flight: Option<Vec<AfterSave>>,
+    next: Vec<AfterSave>,
+    needs_write: bool,
     /// Whether a temporary session has changes that were not worth a write.
     pub(crate) is_stale: bool,
     /// Deadline for saving unsaved acknowledgements.
     pub(crate) deadline: Option<Instant>,
     /// Time of the last write.
-    written: Option<Instant>,
+    last_written: Option<Instant>,
     pub(crate) journal: Option<Box<Journal>>,
 }
 
 /// An action that runs once the session's current state is committed.
-pub(crate) enum After {
+pub(crate) enum AfterSave {
     /// Sends CONNACK.
-    Welcome(Box<connect::Welcome>),
+    ConnAck(Box<connect::Acceptance>),
     /// Sends an encoded response packet.
-    Say(Vec<u8>),
+    Respond(Vec<u8>),
     /// Stores an incoming QoS 2 message.
     Store(Accepted),
     /// Sends a negative PUBREC for the QoS 2 publish with this number.
@@ -60,15 +60,15 @@ pub(crate) enum After {
     /// Sends a QoS 2 message, or one queued behind it.
     Deliver {
         message: Arc<Message>,
-        way: Way,
+        delivery: DeliveryOptions,
         id: u16,
     },
 }
 
-impl Saved {
-    pub(crate) fn new(is_kept: bool, seq: u64) -> Self {
+impl SaveState {
+    pub(crate) fn new(has_record: bool, seq: u64) -> Self {
         Self {
-            is_kept,
+            has_record,
             seq,
             ..Self::default()
         }
@@ -83,46 +83,46 @@ impl Saved {
 
     /// Whether a delivery is waiting for a record.
     pub(crate) fn holds_deliveries(&self) -> bool {
-        let is_delivery = |after: &After| matches!(after, After::Deliver { .. });
+        let is_delivery = |after: &AfterSave| matches!(after, AfterSave::Deliver { .. });
         let in_flight = self.in_flight.iter().flatten();
         // Search from the newest, where a delivery is most likely.
         self.next.iter().rev().chain(in_flight).any(is_delivery)
     }
 
     /// Whether a response is waiting for a record.
-    pub(crate) fn holds_answers(&self) -> bool {
+    pub(crate) fn holds_responses(&self) -> bool {
         self.next
             .iter()
             .chain(self.in_flight.iter().flatten())
-            .any(|after| matches!(after, After::Say(_)))
+            .any(|after| matches!(after, AfterSave::Respond(_)))
     }
 
     /// The actions that wait for the record in flight.
-    pub(crate) fn waiting(&mut self) -> Option<&mut Vec<After>> {
+    pub(crate) fn waiting(&mut self) -> Option<&mut Vec<AfterSave>> {
         self.in_flight.as_mut()
     }
 
     /// Whether the record is at least `after` old, and should be refreshed.
     pub(crate) fn is_due(&self, now: Instant, after: Duration) -> bool {
         let is_old = self
-            .written
-            .is_some_and(|written| now.saturating_duration_since(written) >= after);
-        self.is_kept && is_old
+            .last_written
+            .is_some_and(|last_written| now.saturating_duration_since(last_written) >= after);
+        self.has_record && is_old
     }
 
     /// Whether no write is in flight.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.is_none()
     }
 }
 
 /// A temporary session is never resumed. Its record only holds the will, and keeps a backlog and shared subscriptions alive.
-fn needs_record(client: &Client, after: Option<&After>) -> bool {
+fn needs_record(client: &Client, after: Option<&AfterSave>) -> bool {
     let saved = &client.saved;
     client.expiry_s > 0
         || client.shares.is_some()
         || client.outbox.is_behind()
-        || matches!(after, None | Some(After::Welcome(_) | After::Release))
+        || matches!(after, None | Some(AfterSave::ConnAck(_) | AfterSave::Release))
         || saved
             .next
             .iter()
@@ -132,18 +132,18 @@ fn needs_record(client: &Client, after: Option<&After>) -> bool {
 }
 
 /// Saves the session, and then runs `after`. If the session needs no record, `after` runs immediately.
-pub(crate) fn save(connection: &Connection, conn: &Rc<Conn>, after: Option<After>) {
-    let mut now = None;
+pub(crate) fn save(connection: &Connection, conn: &Rc<Conn>, after: Option<AfterSave>) {
+    let mut immediate = None;
     connection.with_client(|client| {
-        if client.saved.is_kept && needs_record(client, after.as_ref()) {
+        if client.saved.has_record && needs_record(client, after.as_ref()) {
             client.saved.next.extend(after);
-            client.saved.is_wanted = true;
+            client.saved.needs_write = true;
         } else {
             client.saved.is_stale = true;
-            now = after;
+            immediate = after;
         }
     });
-    match now {
+    match immediate {
         Some(after) => run(connection, conn, after),
         None => send(connection, conn),
     }
@@ -151,45 +151,46 @@ pub(crate) fn save(connection: &Connection, conn: &Rc<Conn>, after: Option<After
 
 /// Writes the record by which other nodes take over and fence the connection, and then runs `after`. A temporary session writes
 /// only this one, and continues without it if the store refuses it.
-pub(crate) fn register(connection: &Connection, conn: &Rc<Conn>, after: After) {
+pub(crate) fn register(connection: &Connection, conn: &Rc<Conn>, after: AfterSave) {
     connection.with_client(|client| {
         client.saved.next.push(after);
-        client.saved.is_wanted = true;
+        client.saved.needs_write = true;
     });
     send(connection, conn);
 }
 
 /// Handles a record that was certainly not written.
-fn refused(connection: &Connection, conn: &Rc<Conn>, error: &Error) {
-    if connection.with_client(|client| client.saved.is_kept) == Some(false) {
+fn on_refused(connection: &Connection, conn: &Rc<Conn>, error: &Error) {
+    if connection.with_client(|client| client.saved.has_record) == Some(false) {
         tracing::debug!(
             "{} - continuing without a session record: {error}",
             connection.label(conn)
         );
         return complete(connection, conn);
     }
-    connection.close(CloseReason::told(code_of(error), error.to_string()));
+    connection.close(CloseReason::with_text(code_of(error), error.to_string()));
 }
 
 fn send(connection: &Connection, conn: &Rc<Conn>) {
     let store = connection.local.front.store();
-    let ticket = storing::ticket(connection, conn, Kind::Record, 0);
+    let ticket = storing::ticket(connection, conn, TicketKind::Record, 0);
     let sent = connection.with_client(|client| {
         if client.saved.in_flight.is_some()
             || put_segment(connection, client, ticket)
-            || !client.saved.is_wanted
+            || !client.saved.needs_write
         {
             return Ok(());
         }
-        client.saved.is_wanted = false;
+        client.saved.needs_write = false;
         client.saved.is_stale = false;
-        client.saved.written = Some(Instant::now());
+        client.saved.last_written = Some(Instant::now());
         client.saved.in_flight = Some(std::mem::take(&mut client.saved.next));
         let mut record = without_subscriptions(connection, client);
-        (record.attached, record.conn) = (store.as_ref().map_or(0, |store| store.start), conn.id());
+        (record.attached_process, record.conn) =
+            (store.as_ref().map_or(0, |store| store.process_id), conn.id());
         let has_format_5 = store
             .as_ref()
-            .is_some_and(|store| store.streams.try_level_5().is_some());
+            .is_some_and(|store| store.streams.try_format_5().is_some());
         let subscriber = Subscriber {
             subscriptions: &client.subscriptions,
             filter_cost: client.filter_cost,
@@ -199,7 +200,7 @@ fn send(connection: &Connection, conn: &Rc<Conn>) {
         put(connection, client, &row, || ticket)
     });
     if let Some(Err(error)) = sent {
-        refused(connection, conn, &error);
+        on_refused(connection, conn, &error);
     }
 }
 
@@ -210,11 +211,11 @@ fn put_segment(connection: &Connection, client: &mut Client, ticket: Ticket) -> 
         .journal
         .as_mut()
         .and_then(|journal| journal.take_segment(&client.id, saved.seq));
-    let (Some((subject, payload)), Some(shelf)) = (segment, &client.shelf) else {
+    let (Some((subject, payload)), Some(account_streams)) = (segment, &client.account_streams) else {
         return false;
     };
-    let mut batch = connection.local.own.batch.borrow_mut();
-    let Ok(mut publishing) = batch.to(&shelf.sessions, 1, subject.len() + payload.len()) else {
+    let mut batch = connection.local.state.batch.borrow_mut();
+    let Ok(mut publishing) = batch.to(&account_streams.sessions, 1, subject.len() + payload.len()) else {
         saved.journal = None;
         return false;
     };
@@ -238,18 +239,18 @@ pub(crate) fn record(connection: &Connection, client: &Client) -> Record {
 }
 
 fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
-    let interests = connection.local.own.interests.borrow();
+    let interests = connection.local.state.interests.borrow();
     let interest = interests.get(&client.principal.account().id);
     let position = interest.map_or(0, |interest| interest.position);
-    let open = client.outbox.open.iter().copied();
+    let in_flight = client.outbox.in_flight.iter().copied();
     let store = connection.local.front.store();
-    let level = store.and_then(|store| store.streams.try_level_5());
+    let format = store.and_then(|store| store.streams.try_format_5());
     Record {
         user: owner_name(&client.principal).unwrap_or_default().into(),
         expiry_s: client.expiry_s,
         cursor: client.outbox.resume_at(position),
-        open: open
-            .filter(|open| !shared::is_groups(open.seq, open.qos))
+        in_flight: in_flight
+            .filter(|in_flight| !shared::belongs_to_group(in_flight.seq, in_flight.qos))
             .collect(),
         received: client
             .inbound
@@ -258,7 +259,7 @@ fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
             .map(|(id, number)| (*id, *number))
             .collect(),
         will: client.will.clone(),
-        extension: level.map_or_else(Extension::default, |_| Extension {
+        extension: format.map_or_else(Extension::default, |_| Extension {
             client_id: (client.id.len() > MAX_ID_BYTES && client.will.is_some()).then(|| client.id.clone()),
             claims: shared::unclaimed(client),
             replays: client.replays.unsent(),
@@ -276,19 +277,27 @@ pub(crate) fn put(
     payload: &[u8],
     ticket: impl FnOnce() -> Ticket,
 ) -> Result<(), Error> {
-    let Some(shelf) = &client.shelf else { return Ok(()) };
-    shelf.has_sessions.store(true, Ordering::Relaxed);
+    let Some(account_streams) = &client.account_streams else {
+        return Ok(());
+    };
+    account_streams.has_sessions.store(true, Ordering::Relaxed);
     let subject = session_subject(&client.id);
     let conditions = Conditions {
         expected_last_subject_seq: Some(client.saved.seq),
         ..Conditions::default()
     };
     let bytes = subject.len() + payload.len();
-    let mut batch = connection.local.own.batch.borrow_mut();
-    let mut publishing = match client.saved.is_kept {
-        true => store::begin(&mut batch, &shelf.sessions, &subject, bytes, &conditions)?,
+    let mut batch = connection.local.state.batch.borrow_mut();
+    let mut publishing = match client.saved.has_record {
+        true => store::begin_publish(
+            &mut batch,
+            &account_streams.sessions,
+            &subject,
+            bytes,
+            &conditions,
+        )?,
         // A full store also accepts a registration, since it is small and is deleted with its connection.
-        false => batch.to_make_room(&shelf.sessions, bytes),
+        false => batch.to_free_space(&account_streams.sessions, bytes),
     };
     let message = store::message(&subject, b"", payload, conditions);
     publishing.push(&message, &ticket().encode());
@@ -296,20 +305,23 @@ pub(crate) fn put(
 }
 
 /// Handles the outcome of a record or journal write.
-pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64, Error>) {
-    if connection.with_client(|client| journal::written(&mut client.saved.journal, result)) == Some(true) {
+pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64, Error>) {
+    if connection.with_client(|client| journal::on_written(&mut client.saved.journal, result)) == Some(true) {
         return complete(connection, conn);
     }
     let seq = match result {
         Ok(seq) => *seq,
-        Err(Error::WrongLastSequence { .. }) if connect::look_again(connection, conn) => return,
+        Err(Error::WrongLastSequence { .. }) if connect::retry_lookup(connection, conn) => return,
         // Another connection has taken the session over.
         Err(Error::WrongLastSequence { .. }) => {
-            return connection.close(CloseReason::told(ReasonCode::SESSION_TAKEN_OVER, ELSEWHERE));
+            return connection.close(CloseReason::with_text(
+                ReasonCode::SESSION_TAKEN_OVER,
+                TAKEN_OVER_REMOTELY,
+            ));
         }
-        Err(error) if !is_transient(error) => return refused(connection, conn, error),
+        Err(error) if !is_transient(error) => return on_refused(connection, conn, error),
         Err(error) => {
-            return connection.close(CloseReason::told(code_of(error), error.to_string()));
+            return connection.close(CloseReason::with_text(code_of(error), error.to_string()));
         }
     };
     connection.with_client(|client| client.saved.seq = seq);
@@ -323,7 +335,7 @@ pub(crate) fn complete(connection: &Connection, conn: &Rc<Conn>) {
     let due = connection.with_client(|client| client.saved.in_flight.take().unwrap_or_default());
     let mut has_deliveries = false;
     for after in due.into_iter().flatten() {
-        has_deliveries |= matches!(after, After::Deliver { .. });
+        has_deliveries |= matches!(after, AfterSave::Deliver { .. });
         run(connection, conn, after);
     }
     if has_deliveries {
@@ -336,20 +348,24 @@ pub(crate) fn complete(connection: &Connection, conn: &Rc<Conn>) {
     send(connection, conn);
 }
 
-fn run(connection: &Connection, conn: &Rc<Conn>, after: After) {
+fn run(connection: &Connection, conn: &Rc<Conn>, after: AfterSave) {
     match after {
-        After::Welcome(welcome) => connect::welcome(connection, conn, &welcome),
-        After::Say(packet) => {
+        AfterSave::ConnAck(acceptance) => connect::send_connack(connection, conn, &acceptance),
+        AfterSave::Respond(packet) => {
             let worker = &connection.local.worker;
             worker.enqueue(conn, |out| out.extend_from_slice(&packet));
         }
-        After::Release => retain::release(connection, conn),
-        After::Refuse(number, code) => storing::finish(connection, conn, number, code),
-        After::Store(accepted) => storing::store(connection, conn, &accepted),
-        After::Deliver { message, way, id } => {
-            outbox::write(connection, conn, &message, &way, id, false);
-            if way.qos == QoS::ExactlyOnce {
-                shared::done(connection, id);
+        AfterSave::Release => retain::release(connection, conn),
+        AfterSave::Refuse(number, code) => storing::finish(connection, conn, number, code),
+        AfterSave::Store(accepted) => storing::store(connection, conn, &accepted),
+        AfterSave::Deliver {
+            message,
+            delivery,
+            id,
+        } => {
+            outbox::write(connection, conn, &message, &delivery, id, false);
+            if delivery.qos == QoS::ExactlyOnce {
+                shared::acknowledge(connection, id);
             }
         }
     }

@@ -80,24 +80,24 @@ pub fn accountz(
     server: &ServerSnapshot,
     now: SystemTime,
     accounts: &[AccountSnapshot],
-    wanted: Option<&str>,
+    requested: Option<&str>,
 ) -> Result<Accountz, BadRequest> {
-    let mut answer = Accountz {
+    let mut response = Accountz {
         server_id: server.server_id.clone(),
         now: timestamp(now),
         system_account: server.system_account.clone(),
         accounts: Vec::new(),
         account_detail: None,
     };
-    match wanted {
-        None => answer.accounts = accounts.iter().map(|account| account.name.clone()).collect(),
+    match requested {
+        None => response.accounts = accounts.iter().map(|account| account.name.clone()).collect(),
         Some(name) => {
             let account = accounts.iter().find(|account| account.name == name);
             let account = account.ok_or_else(|| BadRequest(format!("Account {name} does not exist")))?;
-            answer.account_detail = Some(detail(account));
+            response.account_detail = Some(detail(account));
         }
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn detail(account: &AccountSnapshot) -> AccountInfo {
@@ -124,13 +124,13 @@ pub fn accstatz(
     accounts: &[AccountSnapshot],
     unused: bool,
 ) -> AccountStatz {
-    let shown = accounts
+    let selected = accounts
         .iter()
         .filter(|account| unused || account.connections > 0);
     AccountStatz {
         server_id: server_id.into(),
         now: timestamp(now),
-        account_statz: shown.map(traffic).collect(),
+        account_statz: selected.map(traffic).collect(),
     }
 }
 

@@ -96,7 +96,7 @@ pub fn connz(
     mut connections: Vec<ConnSnapshot>,
     options: &ConnzOptions,
 ) -> Connz {
-    connections.retain(|connection| belongs(connection, options));
+    connections.retain(|connection| counts_towards_total(connection, options));
     let total = connections.len();
     connections.retain(|connection| matches(connection, options));
     options.sort.apply(&mut connections, now);
@@ -116,7 +116,7 @@ pub fn connz(
 }
 
 /// Whether a connection counts towards `total`, which only the state and account filters affect.
-fn belongs(connection: &ConnSnapshot, options: &ConnzOptions) -> bool {
+fn counts_towards_total(connection: &ConnSnapshot, options: &ConnzOptions) -> bool {
     let state = match options.state {
         ConnState::Open => connection.end.is_none(),
         ConnState::Closed => connection.end.is_some(),
@@ -126,7 +126,7 @@ fn belongs(connection: &ConnSnapshot, options: &ConnzOptions) -> bool {
 }
 
 fn matches(connection: &ConnSnapshot, options: &ConnzOptions) -> bool {
-    let reached = |filter: &String| {
+    let has_overlapping_subscription = |filter: &String| {
         let subscriptions = &connection.subscriptions;
         subscriptions
             .iter()
@@ -137,7 +137,10 @@ fn matches(connection: &ConnSnapshot, options: &ConnzOptions) -> bool {
     }
     (options.user.is_none() || options.user == connection.authorized_user)
         && (options.mqtt_client.is_none() || options.mqtt_client == connection.mqtt_client)
-        && options.filter_subject.as_ref().is_none_or(reached)
+        && options
+            .filter_subject
+            .as_ref()
+            .is_none_or(has_overlapping_subscription)
 }
 
 fn describe(connection: ConnSnapshot, now: SystemTime, options: &ConnzOptions) -> ConnInfo {
@@ -182,7 +185,7 @@ fn describe(connection: ConnSnapshot, now: SystemTime, options: &ConnzOptions) -
             } else {
                 Vec::new()
             },
-            tls_first: tls.first,
+            tls_first: tls.handshake_first,
         }),
         authorized_user: connection.authorized_user.filter(|_| auth),
         // As in nats-server, the account name appears as both `account` and `name_tag`. The global account appears only as
@@ -195,13 +198,13 @@ fn describe(connection: ConnSnapshot, now: SystemTime, options: &ConnzOptions) -
     }
 }
 
-fn subscriptions(connection: &ConnSnapshot, shown: Subscriptions) -> (Vec<String>, Vec<SubDetail>) {
+fn subscriptions(connection: &ConnSnapshot, level_of_detail: Subscriptions) -> (Vec<String>, Vec<SubDetail>) {
     let detail = |subscription: &SubSnapshot| match connection.end {
         // nats-server names each subscription's account only for closed connections.
         Some(_) => SubDetail::with_account(subscription),
         None => SubDetail::new(subscription),
     };
-    match shown {
+    match level_of_detail {
         Subscriptions::None => (Vec::new(), Vec::new()),
         Subscriptions::Subjects => (
             connection

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use mainstem_monitoring::Query;
 
 use super::snapshot::ConnSnapshot;
-use super::{BadRequest, ConnectionsWanted};
+use super::{BadRequest, ConnectionFilter};
 
 /// Default page size.
 pub(crate) const DEFAULT_LIMIT: usize = 1024;
@@ -100,8 +100,8 @@ impl ConnzOptions {
 
     /// The connections that a source must collect for these options.
     #[must_use]
-    pub fn wanted(&self) -> ConnectionsWanted {
-        ConnectionsWanted {
+    pub fn connection_filter(&self) -> ConnectionFilter {
+        ConnectionFilter {
             open: self.state != ConnState::Closed,
             closed: self.state != ConnState::Open,
             subscriptions: self.subscriptions != Subscriptions::None || self.filter_subject.is_some(),
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults() {
+    fn missing_and_negative_parameters_use_defaults() {
         let expected = ConnzOptions {
             limit: 1024,
             ..ConnzOptions::default()
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn everything() {
+    fn all_parameters_parse() {
         let query =
             "sort=stop&auth=1&subs=DETAIL&offset=2&limit=3&state=Closed&user=u&acc=A&filter_subject=a.*";
         let expected = ConnzOptions {
@@ -246,13 +246,13 @@ mod tests {
     }
 
     #[test]
-    fn one_connection_is_one_entry() {
+    fn cid_forces_a_limit_of_one() {
         let options = ConnzOptions::parse(&Query::parse("cid=9&limit=50")).expect("options");
         assert_eq!((options.cid, options.limit), (Some(9), 1));
     }
 
     #[test]
-    fn errors() {
+    fn invalid_queries_have_nats_servers_error_texts() {
         assert_eq!(error("sort=bad"), "invalid sorting option: bad");
         assert_eq!(
             error("sort=stop"),

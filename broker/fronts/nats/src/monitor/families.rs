@@ -9,19 +9,19 @@ use super::snapshot::{AccountSnapshot, ClusterSnapshot, RouteSnapshot, ServerSna
 /// Metrics of the server and of each account. Accounts come from the configuration, so their number is bounded.
 #[must_use]
 pub fn families(server: &ServerSnapshot, accounts: &[AccountSnapshot]) -> Vec<Family> {
-    let mut families = of_server(server);
-    families.extend(of_accounts(accounts));
-    families.extend(server.cluster.iter().flat_map(of_peers));
+    let mut families = server_families(server);
+    families.extend(account_families(accounts));
+    families.extend(server.cluster.iter().flat_map(peer_families));
     families
 }
 
-fn of_server(server: &ServerSnapshot) -> Vec<Family> {
+fn server_families(server: &ServerSnapshot) -> Vec<Family> {
     let traffic = &server.traffic;
     let counter =
         |name: &'static str, help: &'static str, value: u64| Family::counter(name, help).with(&[], value);
     let gauge =
         |name: &'static str, help: &'static str, value: usize| Family::gauge(name, help).with(&[], value);
-    let of_connections = "mainstem_nats_connections";
+    let connections_metric = "mainstem_nats_connections";
     vec![
         Family::gauge("mainstem_nats_info", "NATS server information: always 1.").with(
             &[
@@ -31,7 +31,7 @@ fn of_server(server: &ServerSnapshot) -> Vec<Family> {
             ],
             1_u64,
         ),
-        gauge(of_connections, "Open client connections.", server.connections),
+        gauge(connections_metric, "Open client connections.", server.connections),
         gauge(
             "mainstem_nats_max_connections",
             "Maximum client connections; 0: no limit.",
@@ -85,12 +85,12 @@ fn of_server(server: &ServerSnapshot) -> Vec<Family> {
         counter(
             "mainstem_nats_long_subjects_total",
             "Deliveries skipped because the subject is too long for clients to parse.",
-            encoder::too_long(),
+            encoder::oversized_subjects(),
         ),
     ]
 }
 
-fn of_accounts(accounts: &[AccountSnapshot]) -> Vec<Family> {
+fn account_families(accounts: &[AccountSnapshot]) -> Vec<Family> {
     let family = |family: Family, value: fn(&AccountSnapshot) -> Value| {
         accounts.iter().fold(family, |family, account| {
             family.with(&[("account", &account.name)], value(account))
@@ -138,10 +138,10 @@ fn of_accounts(accounts: &[AccountSnapshot]) -> Vec<Family> {
 
 /// The `peer` label of a route: the node's name, or its ID if it has never connected. A name shared with another node gets the
 /// ID appended, because a duplicate series fails the whole scrape. A connected node ignores disconnected nodes with its name.
-fn label(route: &RouteSnapshot, cluster: &ClusterSnapshot) -> String {
+fn peer_label(route: &RouteSnapshot, cluster: &ClusterSnapshot) -> String {
     let (name, id) = (&route.remote_name, &route.remote_id);
-    let is_namesake = |other: &RouteSnapshot| other.remote_name == *name && other.remote_id != *id;
-    let mut others = cluster.routes.iter().filter(|other| is_namesake(other));
+    let has_same_name = |other: &RouteSnapshot| other.remote_name == *name && other.remote_id != *id;
+    let mut others = cluster.routes.iter().filter(|other| has_same_name(other));
     let is_shared = match route.is_up {
         true => others.any(|other| other.is_up),
         false => others.next().is_some(),
@@ -154,8 +154,12 @@ fn label(route: &RouteSnapshot, cluster: &ClusterSnapshot) -> String {
 }
 
 /// Per-peer metrics. There are few peers, so the cardinality is low.
-fn of_peers(cluster: &ClusterSnapshot) -> Vec<Family> {
-    let peers: Vec<String> = cluster.routes.iter().map(|route| label(route, cluster)).collect();
+fn peer_families(cluster: &ClusterSnapshot) -> Vec<Family> {
+    let peers: Vec<String> = cluster
+        .routes
+        .iter()
+        .map(|route| peer_label(route, cluster))
+        .collect();
     let family = |family: Family, value: fn(&RouteSnapshot) -> u64| {
         cluster
             .routes

@@ -10,11 +10,11 @@ const SECONDS_PER_DAY: u64 = 86_400;
 /// Formats a round-trip time, truncated to microseconds if it is below a millisecond.
 pub(crate) fn rtt(rtt: Option<Duration>) -> String {
     let rtt = rtt.unwrap_or_default();
-    let shown = match rtt.as_nanos() {
+    let truncated = match rtt.as_nanos() {
         1_001..1_000_000 => Duration::from_micros(rtt.subsec_micros().into()),
         _ => rtt,
     };
-    duration::format(shown)
+    duration::format(truncated)
 }
 
 /// Formats elapsed time in whole seconds, starting at the largest non-zero unit: `1y2d3h4m5s`, `3h0m1s`, `0s`.
@@ -54,8 +54,8 @@ impl Number {
     }
 
     /// Returns 0 if `total` is not positive.
-    pub(crate) fn ratio(part: f64, whole: f64) -> Self {
-        Self(if whole > 0.0 { part / whole } else { 0.0 })
+    pub(crate) fn ratio(part: f64, total: f64) -> Self {
+        Self(if total > 0.0 { part / total } else { 0.0 })
     }
 }
 
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn round_trips_below_a_millisecond_are_cut_to_microseconds() {
+    fn sub_millisecond_rtt_is_truncated_to_microseconds() {
         assert_eq!(rtt(None), "0s");
         assert_eq!(rtt(Some(Duration::from_nanos(741_999))), "741µs");
         assert_eq!(rtt(Some(Duration::from_nanos(999))), "999ns");
@@ -95,17 +95,17 @@ mod tests {
 
     #[test]
     fn uptimes() {
-        let shown = |seconds| uptime(at(0, 0), at(seconds, 999_999_999));
-        assert_eq!(shown(0), "0s");
-        assert_eq!(shown(60), "1m0s");
-        assert_eq!(shown(3 * 3600 + 1), "3h0m1s");
-        assert_eq!(shown(2 * 86_400), "2d0h0m0s");
-        assert_eq!(shown(367 * 86_400 + 61), "1y2d0h1m1s");
+        let formatted = |seconds| uptime(at(0, 0), at(seconds, 999_999_999));
+        assert_eq!(formatted(0), "0s");
+        assert_eq!(formatted(60), "1m0s");
+        assert_eq!(formatted(3 * 3600 + 1), "3h0m1s");
+        assert_eq!(formatted(2 * 86_400), "2d0h0m0s");
+        assert_eq!(formatted(367 * 86_400 + 61), "1y2d0h1m1s");
         assert_eq!(uptime(at(9, 0), at(8, 0)), "0s");
     }
 
     #[test]
-    fn whole_numbers_have_no_point() {
+    fn integers_have_no_decimal_point() {
         let json = |number| serde_json::to_string(&Number(number)).unwrap_or_default();
         assert_eq!(json(2.0), "2");
         assert_eq!(json(0.25), "0.25");

@@ -44,7 +44,7 @@ pub trait MonitorSource: Send + Sync {
     fn server(&self) -> BoxFuture<'_, ServerSnapshot>;
 
     /// Returns at least the connections that `filter` selects. The caller filters out any others.
-    fn connections(&self, wanted: ConnectionsWanted) -> BoxFuture<'_, Vec<ConnSnapshot>>;
+    fn connections(&self, filter: ConnectionFilter) -> BoxFuture<'_, Vec<ConnSnapshot>>;
 
     /// Subscriptions of one account, or of all.
     fn subscriptions(&self, account: Option<String>) -> BoxFuture<'_, Vec<SubSnapshot>>;
@@ -54,7 +54,7 @@ pub trait MonitorSource: Send + Sync {
 
 /// Selects the connections that a query needs, so that a source can skip the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConnectionsWanted {
+pub struct ConnectionFilter {
     pub open: bool,
     pub closed: bool,
     /// Whether to include their subscriptions.
@@ -100,19 +100,19 @@ pub fn register(registry: &mut Registry, source: &Arc<dyn MonitorSource>) {
     registry.health("BAD_REQUEST", health_query());
 }
 
-fn endpoint<F, Fut>(source: &Arc<dyn MonitorSource>, answer: F) -> mainstem_monitoring::Handler
+fn endpoint<F, Fut>(source: &Arc<dyn MonitorSource>, respond: F) -> mainstem_monitoring::Handler
 where
     F: Fn(Arc<dyn MonitorSource>, Request) -> Fut + Send + Sync + 'static,
     Fut: Future<Output = Result<Reply, BadRequest>> + Send + 'static,
 {
     let source = Arc::clone(source);
-    handler(move |request| answer(Arc::clone(&source), request))
+    handler(move |request| respond(Arc::clone(&source), request))
 }
 
 async fn serve_connz(source: Arc<dyn MonitorSource>, request: Request) -> Result<Reply, BadRequest> {
     let options = ConnzOptions::parse(&request.query)?;
     let server_id = source.server().await.server_id;
-    let connections = source.connections(options.wanted()).await;
+    let connections = source.connections(options.connection_filter()).await;
     Ok(Reply::json(&connz(
         &server_id,
         SystemTime::now(),
@@ -148,8 +148,8 @@ async fn serve_subsz(source: Arc<dyn MonitorSource>, request: Request) -> Result
 async fn serve_accountz(source: Arc<dyn MonitorSource>, request: Request) -> Result<Reply, BadRequest> {
     let server = source.server().await;
     let accounts = source.accounts().await;
-    let answer = accountz(&server, SystemTime::now(), &accounts, request.query.get("acc"))?;
-    Ok(Reply::json(&answer))
+    let response = accountz(&server, SystemTime::now(), &accounts, request.query.get("acc"))?;
+    Ok(Reply::json(&response))
 }
 
 async fn serve_accstatz(source: Arc<dyn MonitorSource>, request: Request) -> Result<Reply, BadRequest> {
@@ -183,9 +183,9 @@ fn check_health_query(request: &Request) -> Result<(), Unhealthy> {
             .bool(switch)
             .map_err(|problem| Unhealthy::bad_request(problem.to_string()))?;
     }
-    let missing = |parameter: &str, what: &str| {
+    let missing = |parameter: &str, target: &str| {
         Err(Unhealthy::bad_request(format!(
-            "\"{parameter}\" must not be empty when checking {what} health"
+            "\"{parameter}\" must not be empty when checking {target} health"
         )))
     };
     match (query.get("account"), query.get("stream"), query.get("consumer")) {

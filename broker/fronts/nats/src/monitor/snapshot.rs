@@ -149,7 +149,7 @@ pub struct ConnSnapshot {
     /// Time of the last command or message.
     pub last_activity: SystemTime,
     /// `None` while the connection is open.
-    pub end: Option<End>,
+    pub end: Option<CloseInfo>,
     /// Round-trip time of the last PING, or `None` if not measured yet.
     pub rtt: Option<Duration>,
     /// Bytes waiting to be written.
@@ -185,7 +185,7 @@ pub enum ClientKind {
 
 /// The time and reason of a connection's close.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct End {
+pub struct CloseInfo {
     pub at: SystemTime,
     /// nats-server's name for the reason, such as `Client Closed` or `Slow Consumer (Pending Bytes)`.
     pub reason: &'static str,
@@ -199,7 +199,7 @@ pub struct TlsSnapshot {
     /// The IANA name.
     pub cipher_suite: String,
     /// Whether the handshake preceded INFO.
-    pub first: bool,
+    pub handshake_first: bool,
     pub peer_certificates: Vec<PeerCertificate>,
 }
 

@@ -97,19 +97,21 @@ pub fn subsz(
     subscriptions: Option<Vec<SubSnapshot>>,
     options: &SubszOptions,
 ) -> Subsz {
-    let of_account = |name: &str| options.account.as_deref().is_none_or(|wanted| wanted == name);
+    let is_selected_account = |name: &str| options.account.as_deref().is_none_or(|wanted| wanted == name);
     let interest = accounts
         .iter()
-        .filter(|account| of_account(&account.name))
+        .filter(|account| is_selected_account(&account.name))
         .map(|account| &account.interest);
-    let reached = |subscription: &SubSnapshot| {
+    let matches_test_subject = |subscription: &SubSnapshot| {
         options
             .test
             .as_ref()
             .is_none_or(|test| subject::collide(test.as_bytes(), subscription.subject.as_bytes()))
     };
     let mut subscriptions = subscriptions.unwrap_or_default();
-    subscriptions.retain(|subscription| of_account(&subscription.account) && reached(subscription));
+    subscriptions.retain(|subscription| {
+        is_selected_account(&subscription.account) && matches_test_subject(subscription)
+    });
     Subsz {
         server_id: server_id.into(),
         now: timestamp(now),

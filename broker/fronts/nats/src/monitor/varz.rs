@@ -51,9 +51,9 @@ pub struct Varz {
     max_payload: usize,
     max_pending: usize,
     cluster: ClusterVarz,
-    gateway: NotBuilt,
-    leaf: NotBuilt,
-    mqtt: NotBuilt,
+    gateway: EmptySection,
+    leaf: EmptySection,
+    mqtt: EmptySection,
     websocket: WebsocketVarz,
     jetstream: JetStream,
     tls_timeout: Number,
@@ -91,8 +91,8 @@ pub struct Varz {
     metadata: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     system_account: Option<String>,
-    slow_consumer_stats: ByKind,
-    stale_connection_stats: ByKind,
+    slow_consumer_stats: CountsByConnectionKind,
+    stale_connection_stats: CountsByConnectionKind,
     disk_io_wait_stats: DiskWaits,
     #[serde(skip_serializing_if = "Option::is_none")]
     tls_cert_not_after: Option<String>,
@@ -100,7 +100,7 @@ pub struct Varz {
 
 /// A feature that this broker lacks. Serializes as an empty object, like a disabled feature in nats-server.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-struct NotBuilt {}
+struct EmptySection {}
 
 /// The `cluster` section. Empty on a standalone node.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -153,7 +153,7 @@ struct WebsocketVarz {
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-struct ByKind {
+struct CountsByConnectionKind {
     clients: u64,
     routes: u64,
     gateways: u64,
@@ -186,10 +186,10 @@ pub fn varz(server: &ServerSnapshot, requests: &BTreeMap<&'static str, u64>) -> 
     let monitoring = &server.monitoring;
     let cluster = server.cluster.as_ref();
     let routes: Vec<_> = cluster.into_iter().flat_map(ClusterSnapshot::connected).collect();
-    let of_routes = cluster.map(ClusterSnapshot::traffic).unwrap_or_default();
-    let clients = |clients| ByKind {
+    let route_traffic = cluster.map(ClusterSnapshot::traffic).unwrap_or_default();
+    let clients = |clients| CountsByConnectionKind {
         clients,
-        ..ByKind::default()
+        ..CountsByConnectionKind::default()
     };
     Varz {
         server_id: server.server_id.clone(),
@@ -219,9 +219,9 @@ pub fn varz(server: &ServerSnapshot, requests: &BTreeMap<&'static str, u64>) -> 
         max_payload: nats.max_payload_bytes,
         max_pending: server.max_pending_bytes,
         cluster: server.cluster.as_ref().map(ClusterVarz::from).unwrap_or_default(),
-        gateway: NotBuilt {},
-        leaf: NotBuilt {},
-        mqtt: NotBuilt {},
+        gateway: EmptySection {},
+        leaf: EmptySection {},
+        mqtt: EmptySection {},
         websocket: nats.websocket.as_ref().map(websocket).unwrap_or_default(),
         jetstream: match &server.jetstream {
             Some(jetstream) => JetStream::On(Box::new(jetstream.clone())),
@@ -241,12 +241,12 @@ pub fn varz(server: &ServerSnapshot, requests: &BTreeMap<&'static str, u64>) -> 
         routes: routes.len(),
         remotes: routes.len(),
         leafnodes: 0,
-        in_msgs: traffic.in_messages + of_routes.in_messages,
-        in_bytes: traffic.in_bytes + of_routes.in_bytes,
+        in_msgs: traffic.in_messages + route_traffic.in_messages,
+        in_bytes: traffic.in_bytes + route_traffic.in_bytes,
         in_client_msgs: traffic.in_messages,
         in_client_bytes: traffic.in_bytes,
-        out_msgs: traffic.out_messages + of_routes.out_messages,
-        out_bytes: traffic.out_bytes + of_routes.out_bytes,
+        out_msgs: traffic.out_messages + route_traffic.out_messages,
+        out_bytes: traffic.out_bytes + route_traffic.out_bytes,
         out_client_msgs: traffic.out_messages,
         out_client_bytes: traffic.out_bytes,
         slow_consumers: server.slow_consumers,

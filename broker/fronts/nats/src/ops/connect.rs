@@ -25,10 +25,10 @@ pub(crate) fn connect(connection: &Connection, conn: &Rc<Conn>, json: &[u8]) -> 
             .options
             .update(json)
             .map_err(|error| CloseReason::BadJson(error.0))?;
-        if let Some(ws) = &connection.facts.ws {
+        if let Some(ws) = &connection.info.ws {
             fill_from_cookies(session, ws, connection);
         }
-        session.rtt.get_or_insert(connection.facts.start.elapsed());
+        session.rtt.get_or_insert(connection.info.start.elapsed());
         std::mem::replace(&mut session.connected, true)
     };
     let (headers, echo) = {
@@ -64,36 +64,36 @@ fn fill_from_cookies(
         let name = name.as_deref()?;
         ws.cookies
             .iter()
-            .find(|(have, _)| have == name)
+            .find(|(cookie_name, _)| cookie_name == name)
             .map(|(_, value)| value.clone())
     };
     let options = &mut session.options;
-    for (place, name) in [
+    for (field, name) in [
         (&mut options.user, &websocket.username_cookie),
         (&mut options.pass, &websocket.password_cookie),
         (&mut options.auth_token, &websocket.token_cookie),
     ] {
-        if place.is_empty()
+        if field.is_empty()
             && let Some(value) = cookie(name)
         {
-            *place = value;
+            *field = value;
         }
     }
 }
 
 fn login(connection: &Connection, conn: &Conn) -> Login {
     let label = connection.label(conn);
-    handshake::check(
+    handshake::authenticate(
         &connection.local.front,
         &label,
-        &connection.facts,
+        &connection.info,
         &connection.session.borrow(),
     )
 }
 
 fn authenticate(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
     match login(connection, conn) {
-        Login::Done(outcome) => accepted(connection, conn, outcome?),
+        Login::Done(outcome) => on_authenticated(connection, conn, outcome?),
         Login::Pending(pending) => {
             connection.session.borrow_mut().verifying = Some(pending);
             Ok(())
@@ -113,26 +113,29 @@ impl From<AuthError> for CloseReason {
 
 /// Handles a first command other than CONNECT when authentication is required. The client may still qualify as the
 /// `no_auth_user`.
-pub(crate) fn without_credentials(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
+pub(crate) fn authenticate_without_connect(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+) -> Result<(), CloseReason> {
     let Login::Done(Ok(principal)) = login(connection, conn) else {
         return Err(CloseReason::AuthenticationViolation);
     };
     connection.session.borrow_mut().connected = true;
-    enter(connection, conn, principal)
+    join_account(connection, conn, principal)
 }
 
 /// Completes CONNECT after successful authentication, validating the remaining options.
-pub(crate) fn accepted(
+pub(crate) fn on_authenticated(
     connection: &Connection,
     conn: &Rc<Conn>,
     identity: Principal,
 ) -> Result<(), CloseReason> {
-    enter(connection, conn, identity)?;
+    join_account(connection, conn, identity)?;
     let session = connection.session.borrow();
     let options = &session.options;
     if options.new_account || !options.account.is_empty() {
         drop(session);
-        return Err(violation(connection, conn));
+        return Err(authentication_violation(connection, conn));
     }
     if !(0..=MAX_PROTOCOL).contains(&options.protocol) {
         return Err(CloseReason::BadProtocolVersion);
@@ -150,30 +153,30 @@ pub(crate) fn accepted(
 }
 
 /// Puts a connection into the global account when no authentication is required.
-pub(crate) fn enter_global(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
+pub(crate) fn join_global_account(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
     let principal = connection.local.front.access.implicit(&Credentials::default());
-    enter(
+    join_account(
         connection,
         conn,
         principal.ok_or(CloseReason::AuthenticationViolation)?,
     )
 }
 
-fn enter(connection: &Connection, conn: &Rc<Conn>, identity: Principal) -> Result<(), CloseReason> {
+fn join_account(connection: &Connection, conn: &Rc<Conn>, identity: Principal) -> Result<(), CloseReason> {
     connection.session.borrow_mut().identity = None;
     let identity = identity.connect()?;
     connection.local.worker.set_principal(conn, &identity);
     let mut session = connection.session.borrow_mut();
     session.awaits_auth = false;
     session.identity = Some(identity);
-    session.take_limits(&connection.local.front.config.load());
+    session.apply_limits(&connection.local.front.config.load());
     Ok(())
 }
 
 /// Logs an authentication failure and returns its close reason.
-pub(crate) fn violation(connection: &Connection, conn: &Conn) -> CloseReason {
+pub(crate) fn authentication_violation(connection: &Connection, conn: &Conn) -> CloseReason {
     let label = connection.label(conn);
-    let user = connection.session.borrow().shown_user();
+    let user = connection.session.borrow().display_user();
     match user {
         Some(user) => tracing::error!("{label} - authentication error - {user}"),
         None => tracing::error!("{label} - authentication error"),
@@ -211,15 +214,15 @@ impl crate::session::Session {
             (nkey, _) => Some(format!("nkey:{nkey}")),
         };
         let user = user.map(|user| format!("{}/{user}", identity.account().name));
-        let shown = [library, user.unwrap_or_default()];
-        let shown = shown.iter().filter(|text| !text.is_empty());
-        shown
+        let fields = [library, user.unwrap_or_default()];
+        let fields = fields.iter().filter(|text| !text.is_empty());
+        fields
             .map(|text| format!(" - {}", quote(text.as_bytes())))
             .collect()
     }
 
     /// The user name for logs and monitoring. Never contains a secret.
-    pub fn shown_user(&self) -> Option<String> {
+    pub fn display_user(&self) -> Option<String> {
         let options = &self.options;
         let identity = self.identity.as_ref().and_then(|identity| identity.user());
         if !options.nkey.is_empty() {

@@ -11,7 +11,7 @@ use crate::handshake;
 /// Sends INFO; `connect_info` marks the one that answers the first PING.
 pub(crate) fn send(connection: &Connection, conn: &Rc<Conn>, connect_info: bool) {
     let front = &connection.local.front;
-    let facts = &connection.facts;
+    let facts = &connection.info;
     let mut session = connection.session.borrow_mut();
     let mut info = handshake::client_info(front, conn.id(), &session.nonce, facts.peer, facts.ws.is_some());
     info.max_payload = session.limits.max_payload;
@@ -34,7 +34,7 @@ pub(crate) fn send(connection: &Connection, conn: &Rc<Conn>, connect_info: bool)
         }
     } else {
         // Do not demand credentials if anonymous clients are accepted.
-        info.auth_required &= !front.access.users().invites_guests();
+        info.auth_required &= !front.access.users().advertises_optional_auth();
         if session.info_sent {
             info.nonce.clear();
         }

@@ -11,9 +11,9 @@ use crate::error::CloseReason;
 use crate::ops;
 
 /// The first PING is sent early, to measure the round-trip time (nats-server's `firstClientPingInterval`).
-const FIRST_PING: Duration = Duration::from_secs(2);
+const FIRST_PING_DELAY: Duration = Duration::from_secs(2);
 /// Interval at which the round-trip time is measured again, even on a busy connection.
-const MEASURE_AGAIN: Duration = Duration::from_secs(3600);
+const RTT_REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// PING from the client.
 pub(crate) fn ping(connection: &Connection, conn: &Rc<Conn>) {
@@ -42,9 +42,9 @@ pub(crate) fn pong(connection: &Connection) {
 /// Schedules the first PING with up to 20% jitter, so that clients are not pinged in lockstep.
 pub(crate) fn schedule_first(connection: &Connection, conn: &Conn) {
     let interval =
-        Duration::from_millis(connection.local.front.config.load().ping_interval_ms).min(FIRST_PING);
-    let spread = interval.mul_f64(rand::random::<f64>() / 5.0);
-    schedule(connection, conn, interval + spread);
+        Duration::from_millis(connection.local.front.config.load().ping_interval_ms).min(FIRST_PING_DELAY);
+    let jitter = interval.mul_f64(rand::random::<f64>() / 5.0);
+    schedule(connection, conn, interval + jitter);
 }
 
 fn schedule(connection: &Connection, conn: &Conn, after: Duration) {
@@ -62,7 +62,7 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
         // The timeout stops at CONNECT, because password verification may be queued for longer.
         (session.awaits_auth && !session.connected, session.next_ping)
     };
-    if awaits_auth && now >= connection.facts.start + Duration::from_millis(config.auth_timeout_ms) {
+    if awaits_auth && now >= connection.info.start + Duration::from_millis(config.auth_timeout_ms) {
         connection.close(CloseReason::AuthenticationTimeout);
     } else if connection
         .write_deadline()
@@ -70,7 +70,7 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     {
         connection.close(CloseReason::SlowConsumerDeadline);
     } else {
-        connection.watch_write(conn.id());
+        connection.schedule_write_check(conn.id());
         if now >= next_ping {
             on_ping_time(connection, conn, now);
         }
@@ -81,8 +81,11 @@ fn on_ping_time(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
     let config = connection.local.front.config.load();
     let interval = Duration::from_millis(config.ping_interval_ms);
     let mut session = connection.session.borrow_mut();
-    let measure = session.rtt.is_none() || session.last_ping.is_none_or(|sent| now - sent > MEASURE_AGAIN);
-    if measure || now - session.last_inbound >= interval {
+    let needs_rtt = session.rtt.is_none()
+        || session
+            .last_ping
+            .is_none_or(|sent| now - sent > RTT_REFRESH_INTERVAL);
+    if needs_rtt || now - session.last_inbound >= interval {
         if session.pings_out + 1 > config.max_pings_out {
             drop(session);
             return connection.close(CloseReason::StaleConnection);

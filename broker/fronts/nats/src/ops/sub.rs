@@ -20,7 +20,7 @@ pub(crate) fn subscribe(
     queue: Option<&[u8]>,
     sid: &[u8],
 ) {
-    let (verbose, awaits, of_account) = {
+    let (verbose, awaits_auth, account_limit) = {
         let session = connection.session.borrow();
         (
             session.options.verbose,
@@ -28,7 +28,7 @@ pub(crate) fn subscribe(
             session.max_subscriptions(),
         )
     };
-    if awaits {
+    if awaits_auth {
         return;
     }
     if !conn.may_subscribe(filter, queue) || queue == Some(SYSTEM_QUEUE) {
@@ -40,15 +40,15 @@ pub(crate) fn subscribe(
         let text = format!("Permissions Violation for Subscription to {quoted}, too many tokens");
         return send_error(connection, conn, &text);
     }
-    let held = conn.subscription_count();
-    if held >= of_account || (config.max_subscriptions > 0 && held >= config.max_subscriptions) {
+    let count = conn.subscription_count();
+    if count >= account_limit || (config.max_subscriptions > 0 && count >= config.max_subscriptions) {
         tracing::error!("{} - maximum subscriptions exceeded", connection.label(conn));
         return send_error(connection, conn, "maximum subscriptions exceeded");
     }
     match connection.local.worker.subscribe(conn, filter, queue, sid) {
         Ok(()) => {
             if let Some(jetstream) = connection.local.front.jetstream() {
-                jetstream.subscribed(conn.account(), filter);
+                jetstream.on_subscribe(conn.account(), filter);
             }
             if verbose {
                 connection
@@ -82,7 +82,7 @@ fn forbidden(connection: &Connection, conn: &Rc<Conn>, filter: &[u8], queue: Opt
 }
 
 /// Notifies the client that a reload removed one of its subscriptions.
-fn revoked(connection: &Connection, conn: &Rc<Conn>, subscription: &Subscription) {
+fn notify_revoked(connection: &Connection, conn: &Rc<Conn>, subscription: &Subscription) {
     let (filter, sid) = (quote(subscription.filter()), quote(subscription.id()));
     let removed = match subscription.queue().map(quote) {
         None => format!("{filter} (sid {sid})"),
@@ -100,7 +100,7 @@ pub(crate) fn apply_permissions(connection: &Connection, conn: &Rc<Conn>, identi
     for subscription in conn.all_subscriptions() {
         if !identity.may_subscribe(subscription.filter(), subscription.queue()) {
             connection.local.worker.unsubscribe(&subscription);
-            revoked(connection, conn, &subscription);
+            notify_revoked(connection, conn, &subscription);
         }
     }
 }

@@ -51,13 +51,13 @@ struct Data<'a, T> {
 }
 
 #[derive(Serialize)]
-struct Refusal<'a> {
+struct ErrorResponse<'a> {
     server: &'a ServerInfo,
-    error: Problem<'a>,
+    error: ErrorBody<'a>,
 }
 
 #[derive(Serialize)]
-struct Problem<'a> {
+struct ErrorBody<'a> {
     code: u16,
     description: &'a str,
 }
@@ -75,7 +75,7 @@ struct Health {
 }
 
 impl ServerInfo {
-    pub(crate) fn of(front: &Front) -> Self {
+    pub(crate) fn new(front: &Front) -> Self {
         let info = front.info(false);
         Self {
             name: info.server_name,
@@ -124,9 +124,9 @@ impl ServerInfo {
     }
 
     pub(super) fn error(&self, code: u16, description: &str) -> String {
-        json(&Refusal {
+        json(&ErrorResponse {
             server: self,
-            error: Problem { code, description },
+            error: ErrorBody { code, description },
         })
     }
 }
@@ -158,7 +158,7 @@ mod tests {
     const SERVER: &str = r#""server":{"name":"n1","host":"127.0.0.1","id":"NDDC","cluster":"C1","ver":"2.14.5","jetstream":true,"flags":1,"seq":55,"time":"2026-11-26T19:32:32.453526448Z"}"#;
 
     #[test]
-    fn answers_have_nats_servers_form() {
+    fn responses_match_nats_servers_format() {
         assert_eq!(
             server().identity(),
             r#"{"name":"n1","host":"127.0.0.1","id":"NDDC"}"#
@@ -175,14 +175,14 @@ mod tests {
     }
 
     #[test]
-    fn health_has_its_code_inside() {
-        let well = server().health(200, r#"{"status":"ok"}"#);
+    fn health_response_includes_the_status_code() {
+        let healthy = server().health(200, r#"{"status":"ok"}"#);
         assert_eq!(
-            well,
+            healthy,
             format!(r#"{{{SERVER},"data":{{"status":"ok","status_code":200}}}}"#)
         );
-        let ill = server().health(503, r#"{"status":"unavailable","error":"no leader"}"#);
+        let unhealthy = server().health(503, r#"{"status":"unavailable","error":"no leader"}"#);
         let expected = r#""data":{"status":"unavailable","status_code":503,"error":"no leader"}"#;
-        assert!(ill.contains(expected), "{ill}");
+        assert!(unhealthy.contains(expected), "{unhealthy}");
     }
 }

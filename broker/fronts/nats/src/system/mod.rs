@@ -23,19 +23,19 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::front::Front;
 use crate::monitor::MonitorSource;
 pub(crate) use envelope::ServerInfo;
-use options::Filter;
+use options::ServerFilter;
 
 const PREFIX: &str = "$SYS.REQ.SERVER.";
 const PING: &str = "PING";
 /// Requests beyond this many are dropped.
-const WAITING: usize = 256;
-const AT_ONCE: usize = 8;
+const MAX_QUEUED_REQUESTS: usize = 256;
+const MAX_CONCURRENT_REQUESTS: usize = 8;
 /// A request that takes longer gets no response.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The type of request, selected by the subject's last token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum RequestKind {
     /// The server's name, host and ID.
     Identity,
     /// The server's statistics.
@@ -45,21 +45,21 @@ enum Kind {
 }
 
 /// The request types by subject token.
-const KINDS: &[(&str, Kind)] = &[
-    ("IDZ", Kind::Identity),
-    ("STATSZ", Kind::Stats),
-    ("VARZ", Kind::Monitoring("/varz")),
-    ("CONNZ", Kind::Monitoring("/connz")),
-    ("ROUTEZ", Kind::Monitoring("/routez")),
-    ("SUBSZ", Kind::Monitoring("/subsz")),
-    ("ACCOUNTZ", Kind::Monitoring("/accountz")),
-    ("JSZ", Kind::Monitoring("/jsz")),
-    ("RAFTZ", Kind::Monitoring("/raftz")),
-    ("BRIDGEZ", Kind::Monitoring("/bridgez")),
-    ("HEALTHZ", Kind::Monitoring("/healthz")),
+const KINDS: &[(&str, RequestKind)] = &[
+    ("IDZ", RequestKind::Identity),
+    ("STATSZ", RequestKind::Stats),
+    ("VARZ", RequestKind::Monitoring("/varz")),
+    ("CONNZ", RequestKind::Monitoring("/connz")),
+    ("ROUTEZ", RequestKind::Monitoring("/routez")),
+    ("SUBSZ", RequestKind::Monitoring("/subsz")),
+    ("ACCOUNTZ", RequestKind::Monitoring("/accountz")),
+    ("JSZ", RequestKind::Monitoring("/jsz")),
+    ("RAFTZ", RequestKind::Monitoring("/raftz")),
+    ("BRIDGEZ", RequestKind::Monitoring("/bridgez")),
+    ("HEALTHZ", RequestKind::Monitoring("/healthz")),
 ];
 
-impl Kind {
+impl RequestKind {
     /// Parses a subject without its [`PREFIX`]. The first token is this server's ID or `PING`.
     fn parse(subject: &str) -> Option<Self> {
         match subject.split_once('.') {
@@ -75,13 +75,13 @@ impl Kind {
 /// Starts serving system account requests with the endpoints registered so far. Spawns tasks on the current runtime.
 pub fn serve(front: &Arc<Front>, source: &Arc<dyn MonitorSource>, registry: &Registry) {
     let account = front.node.accounts.get_or_create(&front.system_account);
-    let (queue, waiting) = mpsc::channel(WAITING);
+    let (queue, waiting) = mpsc::channel(MAX_QUEUED_REQUESTS);
     let tap: Arc<dyn Tap> = Arc::new(SystemTap(queue));
     account.add_tap(format!("{PREFIX}{PING}").as_bytes(), Arc::clone(&tap));
     for target in [PING, &front.server_id] {
         for (name, kind) in KINDS {
             let is_served = match kind {
-                Kind::Monitoring(path) => registry.handler(path).is_some(),
+                RequestKind::Monitoring(path) => registry.handler(path).is_some(),
                 _ => true,
             };
             if is_served {
@@ -90,24 +90,24 @@ pub fn serve(front: &Arc<Front>, source: &Arc<dyn MonitorSource>, registry: &Reg
         }
     }
     let handlers = KINDS.iter().filter_map(|(_, kind)| match kind {
-        Kind::Monitoring(path) => Some((*path, registry.handler(path)?)),
+        RequestKind::Monitoring(path) => Some((*path, registry.handler(path)?)),
         _ => None,
     });
-    let desk = Arc::new(Desk {
+    let system_handler = Arc::new(SystemHandler {
         front: Arc::clone(front),
         source: Arc::clone(source),
         account,
         handlers: handlers.collect(),
         sequence: AtomicU64::new(0),
     });
-    tokio::spawn(work(desk, waiting));
+    tokio::spawn(serve_requests(system_handler, waiting));
 }
 
 /// Queues system requests, which can come from clients of any node.
-struct SystemTap(mpsc::Sender<Asked>);
+struct SystemTap(mpsc::Sender<SystemRequest>);
 
-struct Asked {
-    kind: Kind,
+struct SystemRequest {
+    kind: RequestKind,
     reply: Bytes,
     body: Bytes,
 }
@@ -119,7 +119,7 @@ impl Tap for SystemTap {
 
     fn take(&self, _source: Source, run: &Run<'_>) {
         let subject = run.subject.get(PREFIX.len()..).unwrap_or_default();
-        let Some(kind) = std::str::from_utf8(subject).ok().and_then(Kind::parse) else {
+        let Some(kind) = std::str::from_utf8(subject).ok().and_then(RequestKind::parse) else {
             return;
         };
         for entry in run.entries {
@@ -129,7 +129,7 @@ impl Tap for SystemTap {
             }
             let (_, body) = run.bytes(entry.body).split_at(entry.header_len as usize);
             // If the queue is full, the request gets no response.
-            let _ = self.0.try_send(Asked {
+            let _ = self.0.try_send(SystemRequest {
                 kind,
                 reply: Bytes::copy_from_slice(reply),
                 body: Bytes::copy_from_slice(body),
@@ -142,25 +142,27 @@ impl Tap for SystemTap {
     }
 }
 
-async fn work(desk: Arc<Desk>, mut waiting: mpsc::Receiver<Asked>) {
-    let places = Arc::new(Semaphore::new(AT_ONCE));
-    while let Some(asked) = waiting.recv().await {
+async fn serve_requests(system_handler: Arc<SystemHandler>, mut waiting: mpsc::Receiver<SystemRequest>) {
+    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS));
+    while let Some(system_request) = waiting.recv().await {
         // The semaphore is never closed.
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             return;
         };
-        let desk = Arc::clone(&desk);
+        let system_handler = Arc::clone(&system_handler);
         tokio::spawn(async move {
-            if let Ok(Some(answer)) = tokio::time::timeout(PATIENCE, desk.answer(&asked)).await {
-                desk.send(&asked.reply, answer.as_bytes());
+            if let Ok(Some(response)) =
+                tokio::time::timeout(REQUEST_TIMEOUT, system_handler.respond(&system_request)).await
+            {
+                system_handler.send(&system_request.reply, response.as_bytes());
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
 /// Answers system requests.
-struct Desk {
+struct SystemHandler {
     front: Arc<Front>,
     source: Arc<dyn MonitorSource>,
     account: Arc<Account>,
@@ -170,47 +172,47 @@ struct Desk {
     sequence: AtomicU64,
 }
 
-impl Desk {
+impl SystemHandler {
     /// Builds the response, or returns `None` if the request does not apply to this server.
-    async fn answer(&self, asked: &Asked) -> Option<String> {
-        if asked.kind == Kind::Identity {
+    async fn respond(&self, system_request: &SystemRequest) -> Option<String> {
+        if system_request.kind == RequestKind::Identity {
             return Some(self.server().identity());
         }
-        let options = match options::read(&asked.body) {
+        let options = match options::read(&system_request.body) {
             Ok(options) => options,
             Err(problem) => return Some(self.server().error(400, &problem)),
         };
-        if !Filter::read(&options).lets_pass(&self.server()) {
+        if !ServerFilter::read(&options).matches(&self.server()) {
             return None;
         }
-        match asked.kind {
-            Kind::Identity => None,
-            Kind::Stats => {
+        match system_request.kind {
+            RequestKind::Identity => None,
+            RequestKind::Stats => {
                 let (server, accounts) = (self.source.server().await, self.source.accounts().await);
-                Some(self.numbered().statsz(&statsz::statsz(&server, &accounts)))
+                Some(self.next_envelope().statsz(&statsz::statsz(&server, &accounts)))
             }
-            Kind::Monitoring(path) => {
+            RequestKind::Monitoring(path) => {
                 let (_, handler) = self.handlers.iter().find(|(served, _)| *served == path)?;
                 let request = Request {
                     path: path.to_owned(),
                     query: options::query(path, &options),
                 };
-                self.monitoring(path, handler(request).await)
+                self.wrap_reply(path, handler(request).await)
             }
         }
     }
 
-    fn monitoring(&self, path: &str, reply: Reply) -> Option<String> {
+    fn wrap_reply(&self, path: &str, reply: Reply) -> Option<String> {
         Some(match reply {
             Reply::Error { message, .. } if message == NOT_LEADER => return None,
-            Reply::Json { status, body } if path == "/healthz" => self.numbered().health(status, &body),
-            Reply::Json { body, .. } => self.numbered().data(&body),
-            Reply::Error { status, message } => self.numbered().error(status, &message),
-            Reply::Html(text) | Reply::Text { body: text, .. } => self.numbered().error(500, &text),
+            Reply::Json { status, body } if path == "/healthz" => self.next_envelope().health(status, &body),
+            Reply::Json { body, .. } => self.next_envelope().data(&body),
+            Reply::Error { status, message } => self.next_envelope().error(status, &message),
+            Reply::Html(text) | Reply::Text { body: text, .. } => self.next_envelope().error(500, &text),
         })
     }
 
-    fn numbered(&self) -> ServerInfo {
+    fn next_envelope(&self) -> ServerInfo {
         ServerInfo {
             seq: self.sequence.fetch_add(1, Ordering::Relaxed) + 1,
             ..self.server()
@@ -218,7 +220,7 @@ impl Desk {
     }
 
     fn server(&self) -> ServerInfo {
-        ServerInfo::of(&self.front)
+        ServerInfo::new(&self.front)
     }
 
     fn send(&self, to: &[u8], payload: &[u8]) {
@@ -233,11 +235,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subjects() {
-        assert_eq!(Kind::parse("PING"), Some(Kind::Stats));
-        assert_eq!(Kind::parse("PING.VARZ"), Some(Kind::Monitoring("/varz")));
-        assert_eq!(Kind::parse("NABC.IDZ"), Some(Kind::Identity));
-        assert_eq!(Kind::parse("PING.NOPE"), None);
-        assert_eq!(Kind::parse("PING.VARZ.x"), None);
+    fn subjects_parse_to_request_kinds() {
+        assert_eq!(RequestKind::parse("PING"), Some(RequestKind::Stats));
+        assert_eq!(
+            RequestKind::parse("PING.VARZ"),
+            Some(RequestKind::Monitoring("/varz"))
+        );
+        assert_eq!(RequestKind::parse("NABC.IDZ"), Some(RequestKind::Identity));
+        assert_eq!(RequestKind::parse("PING.NOPE"), None);
+        assert_eq!(RequestKind::parse("PING.VARZ.x"), None);
     }
 }

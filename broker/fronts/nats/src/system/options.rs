@@ -7,9 +7,9 @@ use serde_json::{Map, Value};
 use super::envelope::ServerInfo;
 
 /// An endpoint's options, as pairs of JSON name and query parameter name.
-type Names = &'static [(&'static str, &'static str)];
+type OptionNames = &'static [(&'static str, &'static str)];
 
-const CONNZ: Names = &[
+const CONNZ: OptionNames = &[
     ("sort", "sort"),
     ("auth", "auth"),
     ("offset", "offset"),
@@ -21,7 +21,7 @@ const CONNZ: Names = &[
     ("acc", "acc"),
     ("filter_subject", "filter_subject"),
 ];
-const JSZ: Names = &[
+const JSZ: OptionNames = &[
     ("account", "acc"),
     ("accounts", "accounts"),
     ("streams", "streams"),
@@ -33,13 +33,13 @@ const JSZ: Names = &[
     ("offset", "offset"),
     ("limit", "limit"),
 ];
-const SUBSZ: Names = &[
+const SUBSZ: OptionNames = &[
     ("offset", "offset"),
     ("limit", "limit"),
     ("account", "acc"),
     ("test", "test"),
 ];
-const HEALTHZ: Names = &[
+const HEALTHZ: OptionNames = &[
     ("js-enabled", "js-enabled"),
     ("js-enabled-only", "js-enabled-only"),
     ("js-server-only", "js-server-only"),
@@ -49,8 +49,8 @@ const HEALTHZ: Names = &[
     ("consumer", "consumer"),
     ("details", "details"),
 ];
-const ACCOUNTZ: Names = &[("account", "acc")];
-const RAFTZ: Names = &[("account", "acc"), ("group", "group")];
+const ACCOUNTZ: OptionNames = &[("account", "acc")];
+const RAFTZ: OptionNames = &[("account", "acc"), ("group", "group")];
 
 /// Connection states, indexed by their number in JSON.
 const STATES: [&str; 3] = ["open", "closed", "any"];
@@ -104,7 +104,7 @@ fn is_set(options: &Map<String, Value>, name: &str) -> bool {
 /// Selects the servers that should respond. Empty fields match every server.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Filter {
+pub(super) struct ServerFilter {
     server_name: String,
     cluster: String,
     host: String,
@@ -114,20 +114,20 @@ pub(super) struct Filter {
     domain: String,
 }
 
-impl Filter {
+impl ServerFilter {
     /// Extracts the filter. If a field has the wrong type, the whole filter is ignored.
     pub(super) fn read(options: &Map<String, Value>) -> Self {
         Self::deserialize(Value::Object(options.clone())).unwrap_or_default()
     }
 
-    pub(super) fn lets_pass(&self, server: &ServerInfo) -> bool {
-        let fits = |wanted: &str, is: &str| match self.exact_match {
-            true => wanted.is_empty() || wanted == is,
-            false => is.contains(wanted),
+    pub(super) fn matches(&self, server: &ServerInfo) -> bool {
+        let field_matches = |expected: &str, actual: &str| match self.exact_match {
+            true => expected.is_empty() || expected == actual,
+            false => actual.contains(expected),
         };
-        fits(&self.server_name, &server.name)
-            && fits(&self.host, &server.host)
-            && fits(&self.cluster, &server.cluster)
+        field_matches(&self.server_name, &server.name)
+            && field_matches(&self.host, &server.host)
+            && field_matches(&self.cluster, &server.cluster)
             // Mainstem reports no server tags, so any tag filter fails.
             && self.tags.is_empty()
             && (self.domain.is_empty() || server.domain.as_deref() == Some(&*self.domain))
@@ -141,13 +141,13 @@ mod tests {
 
     use super::*;
 
-    fn asked(path: &str, body: &str) -> Query {
+    fn to_query(path: &str, body: &str) -> Query {
         query(path, &read(body.as_bytes()).unwrap())
     }
 
     #[test]
     fn options_become_a_query() {
-        let jsz = asked(
+        let jsz = to_query(
             "/jsz",
             r#"{"streams":true,"consumer":true,"account":"A","limit":7,"leader_only":false}"#,
         );
@@ -157,7 +157,7 @@ mod tests {
         );
         assert_eq!((jsz.get("acc"), jsz.uint("limit")), (Some("A"), Ok(7)));
         assert_eq!(jsz.bool("leader-only"), Ok(false));
-        let connz = asked(
+        let connz = to_query(
             "/connz",
             r#"{"state":2,"subscriptions_detail":true,"subscriptions":true,"sort":""}"#,
         );
@@ -166,18 +166,18 @@ mod tests {
             (Some("any"), Some("detail"))
         );
         assert_eq!(connz.get("sort"), None);
-        assert_eq!(asked("/varz", r#"{"streams":true}"#).get("streams"), None);
+        assert_eq!(to_query("/varz", r#"{"streams":true}"#).get("streams"), None);
     }
 
     #[test]
-    fn servers_are_picked() {
+    fn server_filter_matches_name_cluster_and_domain() {
         let server = ServerInfo {
             name: "n2-east".into(),
             host: "h".into(),
             cluster: "C1".into(),
             ..ServerInfo::default()
         };
-        let passes = |body: &str| Filter::read(&read(body.as_bytes()).unwrap()).lets_pass(&server);
+        let passes = |body: &str| ServerFilter::read(&read(body.as_bytes()).unwrap()).matches(&server);
         assert!(passes(""));
         assert!(passes(r#"{"server_name":"n2"}"#));
         assert!(!passes(r#"{"server_name":"n2","exact_match":true}"#));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_is_refused() {
+    fn non_object_body_is_refused() {
         assert!(read(b"{bad").is_err());
         assert!(read(b"[]").is_err());
     }
@@ -200,7 +200,7 @@ mod tests {
         fn any_bytes_are_read_without_a_panic(body: Vec<u8>) {
             if let Ok(options) = read(&body) {
                 let _ = query("/connz", &options);
-                let _ = Filter::read(&options);
+                let _ = ServerFilter::read(&options);
             }
         }
     }

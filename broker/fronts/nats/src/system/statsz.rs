@@ -54,7 +54,7 @@ struct Route {
 
 pub(super) fn statsz(server: &ServerSnapshot, accounts: &[AccountSnapshot]) -> Statsz {
     let traffic = &server.traffic;
-    let of_routes = server
+    let route_traffic = server
         .cluster
         .as_ref()
         .map(ClusterSnapshot::traffic)
@@ -72,13 +72,13 @@ pub(super) fn statsz(server: &ServerSnapshot, accounts: &[AccountSnapshot]) -> S
         active_accounts: accounts.iter().filter(|account| account.connections > 0).count(),
         subscriptions: server.subscriptions,
         sent: count(
-            traffic.out_messages + of_routes.out_messages,
-            traffic.out_bytes + of_routes.out_bytes,
+            traffic.out_messages + route_traffic.out_messages,
+            traffic.out_bytes + route_traffic.out_bytes,
         ),
         sent_to_clients: count(traffic.out_messages, traffic.out_bytes),
         received: count(
-            traffic.in_messages + of_routes.in_messages,
-            traffic.in_bytes + of_routes.in_bytes,
+            traffic.in_messages + route_traffic.in_messages,
+            traffic.in_bytes + route_traffic.in_bytes,
         ),
         received_from_clients: count(traffic.in_messages, traffic.in_bytes),
         slow_consumers: server.slow_consumers,
@@ -86,7 +86,7 @@ pub(super) fn statsz(server: &ServerSnapshot, accounts: &[AccountSnapshot]) -> S
         stalled_clients: server.stalled_clients,
         active_servers: routes.len() + 1,
         routes,
-        jetstream: server.jetstream.clone().map(JetStreamVarz::without_folder),
+        jetstream: server.jetstream.clone().map(JetStreamVarz::without_store_dir),
         gomaxprocs: server.usage.workers,
     }
 }
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stand_in_the_order_of_nats_server() {
+    fn key_order_matches_nats_server() {
         let server = recording("routez").server();
         let ours = serde_json::to_string_pretty(&statsz(&server, &[])).unwrap_or_default();
         let recorded = keys(RECORDED, 2);
@@ -146,18 +146,18 @@ mod tests {
     }
 
     #[test]
-    fn what_came_over_routes_is_counted_with_the_rest() {
+    fn totals_include_route_traffic() {
         let server = recording("routez").server();
-        let answer = statsz(&server, &[]);
-        let of_routes = server
+        let response = statsz(&server, &[]);
+        let route_traffic = server
             .cluster
             .as_ref()
             .map(ClusterSnapshot::traffic)
             .unwrap_or_default();
-        assert_eq!(answer.active_servers, answer.routes.len() + 1);
+        assert_eq!(response.active_servers, response.routes.len() + 1);
         assert_eq!(
-            answer.sent.msgs - answer.sent_to_clients.msgs,
-            of_routes.out_messages
+            response.sent.msgs - response.sent_to_clients.msgs,
+            route_traffic.out_messages
         );
     }
 }

@@ -13,14 +13,14 @@ pub(super) fn without_secrets(json: &[u8]) -> String {
     let Ok(Fields(fields)) = serde_json::from_slice(json) else {
         return REDACTED.to_owned();
     };
-    let shown = fields.into_iter().map(|(name, value)| {
+    let redacted = fields.into_iter().map(|(name, value)| {
         let value = match is_secret(&name) || value.is_object() || value.is_array() {
             true => Value::from(REDACTED),
             false => value,
         };
         format!("{}:{value}", Value::from(name))
     });
-    format!("{{{}}}", shown.collect::<Vec<_>>().join(","))
+    format!("{{{}}}", redacted.collect::<Vec<_>>().join(","))
 }
 
 fn is_secret(name: &str) -> bool {
@@ -59,8 +59,8 @@ mod tests {
     use super::without_secrets;
 
     #[test]
-    fn secrets_are_not_shown_whatever_they_are_made_of() {
-        for (json, shown) in [
+    fn secrets_are_redacted_whatever_their_type_or_content() {
+        for (json, redacted) in [
             (
                 r#"{"verbose":false,"user":"u","pass":"se,}cr\"et","protocol":1}"#,
                 r#"{"verbose":false,"user":"u","pass":"[REDACTED]","protocol":1}"#,
@@ -76,7 +76,7 @@ mod tests {
             (r#"{"pass":"a"#, "[REDACTED]"),
             ("{}", "{}"),
         ] {
-            assert_eq!(without_secrets(json.as_bytes()), shown, "{json}");
+            assert_eq!(without_secrets(json.as_bytes()), redacted, "{json}");
         }
     }
 }

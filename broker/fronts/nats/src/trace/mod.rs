@@ -16,11 +16,11 @@ use crate::config::TraceConfig;
 use crate::connection::Connection;
 use crate::quote::quote;
 
-pub(crate) use written::Written;
+pub(crate) use written::FrameAssembler;
 
 /// Whether the log level enables protocol tracing.
 #[inline]
-pub(crate) fn is_on() -> bool {
+pub(crate) fn is_enabled() -> bool {
     tracing::enabled!(tracing::Level::TRACE)
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn incoming(connection: &Connection, conn: &Conn, command: Command<'_
             let verb = if message.has_header { "HPUB" } else { "PUB" };
             log(&format_args!("[{verb} {}]", argument(bytes)));
             let config = connection.local.front.config.load().trace;
-            if let Some(payload) = payload(&config, message.body, message.header_len) {
+            if let Some(payload) = payload_line(&config, message.body, message.header_len) {
                 log(&payload);
             }
         }
@@ -52,7 +52,7 @@ pub(crate) fn outgoing(connection: &Connection, slices: &[IoSlice<'_>], count: u
     let Some(conn) = connection.conn() else { return };
     let label = connection.label(&conn);
     let config = connection.local.front.config.load().trace;
-    let mut traced = connection.local.own.0.borrow_mut();
+    let mut traced = connection.local.state.0.borrow_mut();
     let written = traced.entry(conn.id()).or_default();
     written.add(slices, count, &config, |line| {
         tracing::trace!("{label} - ->> {line}")
@@ -63,7 +63,7 @@ pub(crate) fn outgoing(connection: &Connection, slices: &[IoSlice<'_>], count: u
 #[cold]
 pub(crate) fn unsubscribed(connection: &Connection, sid: &[u8]) {
     if let Some(conn) = connection.conn() {
-        let sid = text(sid);
+        let sid = escape_for_terminal(sid);
         tracing::trace!("{} - <-> [DELSUB {sid}]", connection.label(&conn));
     }
 }
@@ -78,37 +78,37 @@ fn argument(bytes: &[u8]) -> String {
     let is_blank = |byte: &u8| matches!(byte, b' ' | b'\t');
     let verb = line.iter().position(is_blank).unwrap_or(line.len());
     let blanks = line[verb..].iter().take_while(|byte| is_blank(byte)).count();
-    text(&line[verb + blanks..])
+    escape_for_terminal(&line[verb + blanks..])
 }
 
 /// Converts client bytes to text, escaping control characters so that they cannot affect a terminal.
-fn text(bytes: &[u8]) -> String {
-    let mut shown = String::with_capacity(bytes.len());
-    for letter in String::from_utf8_lossy(bytes).chars() {
-        match letter.is_control() {
-            true => shown.extend(letter.escape_default()),
-            false => shown.push(letter),
+fn escape_for_terminal(bytes: &[u8]) -> String {
+    let mut escaped = String::with_capacity(bytes.len());
+    for character in String::from_utf8_lossy(bytes).chars() {
+        match character.is_control() {
+            true => escaped.extend(character.escape_default()),
+            false => escaped.push(character),
         }
     }
-    shown
+    escaped
 }
 
 /// Formats a payload line, truncated as configured. Returns `None` if there is nothing to log.
-fn payload(config: &TraceConfig, body: &[u8], header_len: usize) -> Option<String> {
-    let shown = match config.headers_only {
+fn payload_line(config: &TraceConfig, body: &[u8], header_len: usize) -> Option<String> {
+    let logged = match config.headers_only {
         true => body[..header_len].strip_suffix(b"\r\n\r\n")?,
         false => body,
     };
-    if shown.is_empty() {
+    if logged.is_empty() {
         return None;
     }
     let limit = config.max_payload_bytes;
-    Some(match limit > 0 && shown.len() > limit {
+    Some(match limit > 0 && logged.len() > limit {
         true => {
-            let quoted = quote(&shown[..limit]);
+            let quoted = quote(&logged[..limit]);
             format!("MSG_PAYLOAD: [{}...\"]", &quoted[..quoted.len() - 1])
         }
-        false => format!("MSG_PAYLOAD: [{}]", quote(shown)),
+        false => format!("MSG_PAYLOAD: [{}]", quote(logged)),
     })
 }
 
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_stand_as_they_came() {
+    fn arguments_are_logged_verbatim_except_control_characters() {
         for (command, expected) in [
             ("PUB  a   rep  2\r\nhi\r\n", "a   rep  2"),
             ("sub a 1\r\n", "a 1"),
@@ -129,22 +129,22 @@ mod tests {
     }
 
     #[test]
-    fn payloads_are_quoted_and_cut() {
-        let shown = |headers_only, max_payload_bytes, body: &[u8], header_len| {
+    fn payloads_are_quoted_and_truncated() {
+        let render = |headers_only, max_payload_bytes, body: &[u8], header_len| {
             let config = TraceConfig {
                 headers_only,
                 max_payload_bytes,
             };
-            payload(&config, body, header_len)
+            payload_line(&config, body, header_len)
         };
-        let plain = shown(false, 0, b"\x00\"\xff", 0);
+        let plain = render(false, 0, b"\x00\"\xff", 0);
         assert_eq!(plain.as_deref(), Some(r#"MSG_PAYLOAD: ["\x00\"\xff"]"#));
-        let cut = shown(false, 3, b"hello", 0);
-        assert_eq!(cut.as_deref(), Some(r#"MSG_PAYLOAD: ["hel..."]"#));
-        assert_eq!(shown(false, 0, b"", 0), None);
-        assert_eq!(shown(true, 0, b"hello", 0), None);
+        let truncated = render(false, 3, b"hello", 0);
+        assert_eq!(truncated.as_deref(), Some(r#"MSG_PAYLOAD: ["hel..."]"#));
+        assert_eq!(render(false, 0, b"", 0), None);
+        assert_eq!(render(true, 0, b"hello", 0), None);
         let headers = b"NATS/1.0\r\nA: b\r\n\r\nhello";
-        let headers = shown(true, 0, headers, headers.len() - 5);
+        let headers = render(true, 0, headers, headers.len() - 5);
         assert_eq!(headers.as_deref(), Some(r#"MSG_PAYLOAD: ["NATS/1.0\r\nA: b"]"#));
     }
 }

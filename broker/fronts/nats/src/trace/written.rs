@@ -2,14 +2,14 @@
 
 use std::io::IoSlice;
 
-use super::{payload, text};
+use super::{escape_for_terminal, payload_line};
 use crate::config::TraceConfig;
 
 /// Bytes written to one connection that do not form a complete frame yet. Holds at most one message plus one write.
 #[derive(Debug, Default)]
-pub(crate) struct Written(Vec<u8>);
+pub(crate) struct FrameAssembler(Vec<u8>);
 
-impl Written {
+impl FrameAssembler {
     /// Appends the first `count` bytes of `slices`, and logs each completed frame and its payload.
     pub(crate) fn add(
         &mut self,
@@ -24,7 +24,7 @@ impl Written {
             self.0.extend_from_slice(part);
         }
         let mut done = 0;
-        while let Some(len) = frame(&self.0[done..], config, &mut log) {
+        while let Some(len) = log_frame(&self.0[done..], config, &mut log) {
             done += len;
         }
         self.0.drain(..done);
@@ -35,7 +35,7 @@ impl Written {
 }
 
 /// Logs the first frame and returns its length, or `None` if it is incomplete.
-fn frame(bytes: &[u8], config: &TraceConfig, log: &mut impl FnMut(&str)) -> Option<usize> {
+fn log_frame(bytes: &[u8], config: &TraceConfig, log: &mut impl FnMut(&str)) -> Option<usize> {
     let end = bytes.iter().position(|&byte| byte == b'\n')? + 1;
     let line = bytes[..end].trim_ascii_end();
     let verb = line.split(|&byte| byte == b' ').next().unwrap_or_default();
@@ -48,22 +48,22 @@ fn frame(bytes: &[u8], config: &TraceConfig, log: &mut impl FnMut(&str)) -> Opti
                 b"HMSG" => number().unwrap_or(0).min(size),
                 _ => 0,
             };
-            let whole = end + size + 2;
-            let body = bytes.get(..whole)?.get(end..end + size)?;
-            log(&format!("[{}]", text(line)));
-            if let Some(payload) = payload(config, body, header_len) {
+            let frame_len = end + size + 2;
+            let body = bytes.get(..frame_len)?.get(end..end + size)?;
+            log(&format!("[{}]", escape_for_terminal(line)));
+            if let Some(payload) = payload_line(config, body, header_len) {
                 log(&payload);
             }
-            return Some(whole);
+            return Some(frame_len);
         }
         b"+OK" => log("[OK]"),
         b"-ERR" => {
             let error = line[verb.len()..].trim_ascii();
             let error = error.strip_prefix(b"'").unwrap_or(error);
             let error = error.strip_suffix(b"'").unwrap_or(error);
-            log(&format!("[-ERR {}]", text(error)));
+            log(&format!("[-ERR {}]", escape_for_terminal(error)));
         }
-        b"PING" | b"PONG" => log(&format!("[{}]", text(verb))),
+        b"PING" | b"PONG" => log(&format!("[{}]", escape_for_terminal(verb))),
         // Skip INFO, and the rest of a message if tracing was enabled in the middle of it.
         _ => {}
     }
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_found_however_they_were_cut() {
+    fn frames_are_found_for_any_split_of_the_writes() {
         let bytes =
             b"INFO {} \r\n+OK\r\nMSG a 1 5\r\nhello\r\nPONG\r\nHMSG a 1 r 12 14\r\nNATS/1.0\r\n\r\nhi\r\n\
                       -ERR 'Invalid Subject'\r\nMSG a 1 0\r\n\r\nPING\r\n";
@@ -91,17 +91,17 @@ mod tests {
             "[PING]",
         ];
         for size in [1, 2, 7, bytes.len()] {
-            let mut written = Written::default();
+            let mut assembler = FrameAssembler::default();
             let mut lines = Vec::new();
             for part in bytes.chunks(size) {
                 // The second slice stands for bytes that the socket did not accept.
                 let slices = [IoSlice::new(part), IoSlice::new(b"later")];
-                written.add(&slices, part.len(), &TraceConfig::default(), |line| {
+                assembler.add(&slices, part.len(), &TraceConfig::default(), |line| {
                     lines.push(line.to_owned());
                 });
             }
             assert_eq!(lines, expected, "{size}");
-            assert!(written.0.is_empty());
+            assert!(assembler.0.is_empty());
         }
     }
 }

@@ -8,23 +8,23 @@ use std::time::Duration;
 use front_common::{Local, Pair};
 use mainstem_queues::Backend;
 
-use super::{Demand, Event, Host, pump, with_readers};
+use super::{ConsumerHost, Demand, Event, pump, with_readers};
 
 /// Shorter than the time that a new leader waits for consumers to claim their messages.
-const TICK: Duration = Duration::from_millis(500);
+const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A frontend's state on one worker.
 #[derive(Default)]
 pub struct Maintenance {
     /// Connections with readers or unconfirmed acknowledgements. A timer task runs while there are any.
     watched: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
-    deferred: RefCell<Vec<(u64, Task)>>,
+    deferred: RefCell<Vec<(u64, DeferredTask)>>,
     /// Connections to pump after their next socket write.
     pub(super) blocked: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Task {
+pub(super) enum DeferredTask {
     Pump,
     Empty(u32),
     /// The reader's queue has no consumer, or was deleted.
@@ -33,8 +33,8 @@ pub(super) enum Task {
 }
 
 /// Runs a task after the current deliveries have been flushed.
-pub(super) fn defer<H: Host>(local: &Local<H>, conn: u64, task: Task) {
-    let mut deferred = H::maintenance(&local.own).deferred.borrow_mut();
+pub(super) fn defer<H: ConsumerHost>(local: &Local<H>, conn: u64, task: DeferredTask) {
+    let mut deferred = H::maintenance(&local.state).deferred.borrow_mut();
     if deferred.is_empty() {
         local.worker.node().call(local.worker.index(), |worker| {
             worker.finish_batch();
@@ -49,15 +49,15 @@ pub(super) fn defer<H: Host>(local: &Local<H>, conn: u64, task: Task) {
     }
 }
 
-fn run_deferred<H: Host>(local: &Local<H>) {
-    for (conn, task) in H::maintenance(&local.own).deferred.take() {
+fn run_deferred<H: ConsumerHost>(local: &Local<H>) {
+    for (conn, task) in H::maintenance(&local.state).deferred.take() {
         let Some(pair) = local.pair(conn) else { continue };
         let Pair { connection, conn } = &pair;
         match task {
-            Task::Pump => pump(connection, conn),
-            Task::Empty(number) => H::notify(connection, conn, Event::Empty(number)),
-            Task::Restore(number) => restore(&pair, number),
-            Task::Confirm(number) => {
+            DeferredTask::Pump => pump(connection, conn),
+            DeferredTask::Empty(number) => H::notify(connection, conn, Event::Empty(number)),
+            DeferredTask::Restore(number) => restore(&pair, number),
+            DeferredTask::Confirm(number) => {
                 if let Some(frame) = with_readers(connection, |readers| readers.unconfirmed.confirmed(number))
                 {
                     H::notify(connection, conn, Event::Confirmed(frame));
@@ -68,7 +68,7 @@ fn run_deferred<H: Host>(local: &Local<H>) {
 }
 
 /// Recreates a queue's consumer, or reports that the queue was deleted.
-fn restore<H: Host>(Pair { connection, conn }: &Pair<H>, number: u32) {
+fn restore<H: ConsumerHost>(Pair { connection, conn }: &Pair<H>, number: u32) {
     let queue = with_readers(connection, |readers| {
         Some(readers.get_mut(&number)?.as_mut().stream().clone())
     });
@@ -100,23 +100,23 @@ fn restore<H: Host>(Pair { connection, conn }: &Pair<H>, number: u32) {
     });
 }
 
-pub(super) fn watch<H: Host>(local: &Rc<Local<H>>, conn: u64) {
-    let mut watched = H::maintenance(&local.own).watched.borrow_mut();
+pub(super) fn watch<H: ConsumerHost>(local: &Rc<Local<H>>, conn: u64) {
+    let mut watched = H::maintenance(&local.state).watched.borrow_mut();
     if watched.is_empty() {
         tokio::task::spawn_local(tick(Rc::clone(local)));
     }
     watched.insert(conn);
 }
 
-async fn tick<H: Host>(local: Rc<Local<H>>) {
-    let watched = &H::maintenance(&local.own).watched;
+async fn tick<H: ConsumerHost>(local: Rc<Local<H>>) {
+    let watched = &H::maintenance(&local.state).watched;
     while !watched.borrow().is_empty() {
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(TICK_INTERVAL).await;
         let conns: Vec<u64> = watched.borrow().iter().copied().collect();
         for conn in conns {
-            if !local.pair(conn).is_some_and(|pair| follow_leaders(&pair)) {
+            if !local.pair(conn).is_some_and(|pair| resync_with_leaders(&pair)) {
                 watched.borrow_mut().remove(&conn);
-                H::maintenance(&local.own).blocked.borrow_mut().remove(&conn);
+                H::maintenance(&local.state).blocked.borrow_mut().remove(&conn);
             }
         }
         local.worker.finish_batch();
@@ -125,26 +125,29 @@ async fn tick<H: Host>(local: Rc<Local<H>>) {
 
 /// Resends claims, requests and acknowledgements that a new leader does not know of. Returns whether to keep watching the
 /// connection.
-fn follow_leaders<H: Host>(Pair { connection, conn }: &Pair<H>) -> bool {
+fn resync_with_leaders<H: ConsumerHost>(Pair { connection, conn }: &Pair<H>) -> bool {
     let local = &connection.local;
     let Some(store) = local.front.store() else {
         return true;
     };
     let (mut needs_pump, mut overdue) = (false, None);
-    connection.session.borrow_mut().demands(|number, reader, demand| {
-        needs_pump |= reader.follow(&store.streams);
-        if let Some(timeout) = reader.timed_out(&store.streams) {
-            overdue = Some(Event::TimedOut(number, timeout));
-        }
-        if matches!(demand, Demand::UpTo(_)) && reader.is_of_deleted(&store.streams) {
-            defer(local, conn.id(), Task::Restore(number));
-        }
-    });
+    connection
+        .session
+        .borrow_mut()
+        .for_each_reader(|number, reader, demand| {
+            needs_pump |= reader.sync_with_leader(&store.streams);
+            if let Some(timeout) = reader.timed_out(&store.streams) {
+                overdue = Some(Event::TimedOut(number, timeout));
+            }
+            if matches!(demand, Demand::UpTo(_)) && reader.is_queue_deleted(&store.streams) {
+                defer(local, conn.id(), DeferredTask::Restore(number));
+            }
+        });
     let timed_out = with_readers(connection, |readers| {
-        for number in readers.unconfirmed.of_deleted(&store.streams) {
-            defer(local, conn.id(), Task::Confirm(number));
+        for number in readers.unconfirmed.for_deleted_queues(&store.streams) {
+            defer(local, conn.id(), DeferredTask::Confirm(number));
         }
-        readers.unconfirmed.say_again(&store.streams)
+        readers.unconfirmed.resend(&store.streams)
     });
     match timed_out {
         Some(frame) => H::notify(connection, conn, Event::Unconfirmed(frame)),

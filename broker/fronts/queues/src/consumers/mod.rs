@@ -9,37 +9,43 @@ use std::time::Duration;
 
 use front_common::Connection;
 use mainstem_core::auth::Principal;
-use mainstem_core::{Conn, Picked, Run, SubscribeError};
+use mainstem_core::{Conn, Run, RunSelection, SubscribeError};
 use mainstem_message::reply;
-use mainstem_queues::inboxes::{self, Side};
+use mainstem_queues::inboxes::{self, ReaderKind};
 use mainstem_queues::permissions::Denied;
-use mainstem_queues::{Held, Offset, StreamFilter, Wish, Word, keeper_subject};
+use mainstem_queues::{DeliveryId, InboxNotice, Offset, QueueDeclaration, StreamFilter, keepalive_subject};
 use mainstem_streams::StreamRef;
 
 pub use self::maintenance::Maintenance;
-use self::maintenance::{Task, defer};
+use self::maintenance::{DeferredTask, defer};
 pub use self::readers::Readers;
 use crate::reader::Reader;
 use crate::serve::Protocol;
 
 /// No messages are requested while more than this is buffered for the client.
-const AHEAD_BYTES: usize = 1 << 20;
+const MAX_BUFFERED_BYTES: usize = 1 << 20;
 
 /// A session that consumes from queues.
-pub trait Host: Protocol {
+pub trait ConsumerHost: Protocol {
     /// The frontend's state of one consumer.
     type Reader: AsMut<Reader>;
 
-    fn maintenance(own: &Self::Own) -> &Maintenance;
+    fn maintenance(state: &Self::WorkerState) -> &Maintenance;
     /// The ID of the subscription whose runs the frontend passes to [`on_inbox_run`].
     fn inbox_id(reader: u32) -> Vec<u8>;
 
     /// `None` before the login.
     fn readers(&mut self) -> Option<(&mut Readers<Self::Reader>, &Principal)>;
     /// Visits each reader with its number and demand.
-    fn demands(&mut self, visit: impl FnMut(u32, &mut Reader, Demand));
+    fn for_each_reader(&mut self, visit: impl FnMut(u32, &mut Reader, Demand));
     /// Passes a delivery to [`Reader::on_delivery`] and encodes it. Returns whether it was sent to the client.
-    fn deliver(&mut self, own: &Self::Own, reader: u32, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> bool;
+    fn deliver(
+        &mut self,
+        state: &Self::WorkerState,
+        reader: u32,
+        delivery: &Delivery<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool;
     fn notify(connection: &Connection<Self>, conn: &Rc<Conn>, event: Event);
 }
 
@@ -76,9 +82,9 @@ pub enum Event {
 }
 
 pub struct Delivery<'a> {
-    pub held: Held,
+    pub delivery_id: DeliveryId,
     /// Messages remaining in the queue after this one.
-    pub left: u64,
+    pub remaining: u64,
     /// The client already acknowledged this message to a former leader.
     pub is_acknowledged: bool,
     pub subject: &'a [u8],
@@ -87,7 +93,7 @@ pub struct Delivery<'a> {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Options<'a> {
+pub struct ReaderOptions<'a> {
     /// Messages count as acknowledged once the socket has taken them.
     pub auto_ack: bool,
     pub prefetch: u32,
@@ -110,7 +116,7 @@ pub enum ConsumeError {
     Unavailable,
 }
 
-fn with_readers<H: Host, T>(
+fn with_readers<H: ConsumerHost, T>(
     connection: &Connection<H>,
     visit: impl FnOnce(&mut Readers<H::Reader>) -> Option<T>,
 ) -> Option<T> {
@@ -118,12 +124,12 @@ fn with_readers<H: Host, T>(
 }
 
 /// Starts a reader on the declared queue and returns its number. Deliveries begin after the next [`pump`].
-pub fn begin<H: Host>(
+pub fn start_reader<H: ConsumerHost>(
     connection: &Connection<H>,
     conn: &Rc<Conn>,
-    (wish, queue): (Wish, StreamRef),
-    side: Side,
-    options: &Options<'_>,
+    (declaration, queue): (QueueDeclaration, StreamRef),
+    kind: ReaderKind,
+    options: &ReaderOptions<'_>,
     wrap: impl FnOnce(Reader) -> H::Reader,
 ) -> Result<u32, ConsumeError> {
     let local = &connection.local;
@@ -131,13 +137,13 @@ pub fn begin<H: Host>(
     let number = {
         let mut session = connection.session.borrow_mut();
         let (readers, principal) = session.readers().ok_or(ConsumeError::Unavailable)?;
-        store.queues.check_consume(principal, &wish)?;
+        store.queues.check_consume(principal, &declaration)?;
         readers.last += 1;
         readers.last
     };
     let inbox = inboxes::inbox_of(
-        side,
-        local.front.start,
+        kind,
+        local.front.process_id,
         conn.id(),
         (number, options.priority, options.selector),
     );
@@ -145,30 +151,34 @@ pub fn begin<H: Host>(
         .worker
         .subscribe_internal(conn, inbox.as_bytes(), None, &H::inbox_id(number))
         .map_err(ConsumeError::Inbox)?;
-    if side != Side::AmqpGet && store.queues.life_of(&queue).is_auto_delete {
+    if kind != ReaderKind::AmqpGet && store.queues.lifetime_of(&queue).is_auto_delete {
         local
             .worker
             .subscribe_internal(
                 conn,
-                keeper_subject(&queue).as_bytes(),
+                keepalive_subject(&queue).as_bytes(),
                 None,
-                &keeper_id::<H>(number),
+                &keepalive_id::<H>(number),
             )
             .map_err(ConsumeError::Inbox)?;
     }
-    let reader = wrap(Reader::new(&store, wish, queue, inbox.into(), options));
+    let reader = wrap(Reader::new(&store, declaration, queue, inbox.into(), options));
     with_readers(connection, |readers| readers.insert(number, reader));
     maintenance::watch(local, conn.id());
     Ok(number)
 }
 
-fn keeper_id<H: Host>(reader: u32) -> Vec<u8> {
+fn keepalive_id<H: ConsumerHost>(reader: u32) -> Vec<u8> {
     [&H::inbox_id(reader)[..], b"k"].concat()
 }
 
 /// Removes and [closes](Reader::close) a reader.
-pub fn end<H: Host>(connection: &Connection<H>, conn: &Conn, number: u32) -> Option<H::Reader> {
-    for subscription in [H::inbox_id(number), keeper_id::<H>(number)]
+pub fn stop_reader<H: ConsumerHost>(
+    connection: &Connection<H>,
+    conn: &Conn,
+    number: u32,
+) -> Option<H::Reader> {
+    for subscription in [H::inbox_id(number), keepalive_id::<H>(number)]
         .iter()
         .filter_map(|id| conn.subscription(id))
     {
@@ -183,55 +193,65 @@ pub fn end<H: Host>(connection: &Connection<H>, conn: &Conn, number: u32) -> Opt
 
 /// The readers to stop before a disconnect is confirmed: all except auto-ack readers whose messages are not yet written to the
 /// socket.
-pub fn closable<H: Host>(connection: &Connection<H>) -> Vec<u32> {
+pub fn closable_readers<H: ConsumerHost>(connection: &Connection<H>) -> Vec<u32> {
     let mut numbers = Vec::new();
-    connection.session.borrow_mut().demands(|number, reader, _| {
-        numbers.extend((!reader.auto_ack || reader.open_count() == 0).then_some(number))
-    });
+    connection
+        .session
+        .borrow_mut()
+        .for_each_reader(|number, reader, _| {
+            numbers.extend((!reader.auto_ack || reader.unacked_count() == 0).then_some(number))
+        });
     numbers
 }
 
 /// Call it from [`Session::sent`](front_common::Session::sent).
-pub fn sent<H: Host>(connection: &Connection<H>) {
-    let mut blocked = H::maintenance(&connection.local.own).blocked.borrow_mut();
+pub fn on_sent<H: ConsumerHost>(connection: &Connection<H>) {
+    let mut blocked = H::maintenance(&connection.local.state).blocked.borrow_mut();
     if !blocked.is_empty()
         && let Some(conn) = connection.conn().filter(|conn| blocked.remove(&conn.id()))
     {
-        defer(&connection.local, conn.id(), Task::Pump);
+        defer(&connection.local, conn.id(), DeferredTask::Pump);
     }
 }
 
 /// Checks all readers against the principal's permissions after a reload. On an error the connection must close.
-pub fn recheck<H: Host>(connection: &Connection<H>) -> Result<(), Denied> {
+pub fn recheck<H: ConsumerHost>(connection: &Connection<H>) -> Result<(), Denied> {
     let mut session = connection.session.borrow_mut();
     let (Some(store), Some((readers, principal))) = (connection.local.front.store(), session.readers())
     else {
         return Ok(());
     };
-    readers
-        .values_mut()
-        .try_for_each(|reader| store.queues.check_consume(principal, reader.as_mut().wish()))
+    readers.values_mut().try_for_each(|reader| {
+        store
+            .queues
+            .check_consume(principal, reader.as_mut().declaration())
+    })
 }
 
 /// Handles a run that arrived at a reader's inbox.
-pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, out: &mut Vec<u8>) -> Picked {
+pub fn on_inbox_run<H: ConsumerHost>(
+    connection: &Connection<H>,
+    run: &Run<'_>,
+    number: u32,
+    out: &mut Vec<u8>,
+) -> RunSelection {
     let Some(conn) = connection.conn() else {
-        return Picked::Written(0);
+        return RunSelection::Written(0);
     };
     let Ok(mut session) = connection.session.try_borrow_mut() else {
         H::notify(connection, &conn, Event::Undeliverable);
-        return Picked::Written(0);
+        return RunSelection::Written(0);
     };
     if session
         .readers()
         .is_some_and(|(_, principal)| principal.denies_collected(run.subject))
     {
         H::notify(connection, &conn, Event::Denied);
-        return Picked::Written(0);
+        return RunSelection::Written(0);
     }
     let (local, was_paused) = (&connection.local, session.is_paused());
     let mut written = 0;
-    let max_buffered = (local.worker.node().limits.max_pending_bytes / 4).max(AHEAD_BYTES);
+    let max_buffered = (local.worker.node().limits.max_pending_bytes / 4).max(MAX_BUFFERED_BYTES);
     for entry in run.entries {
         let Some((readers, _)) = session.readers() else {
             break;
@@ -239,40 +259,42 @@ pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, o
         let Some(reader) = readers.all.get_mut(&number).map(AsMut::as_mut) else {
             break;
         };
-        match Word::read(run.reply(entry)) {
-            Some(Word::Message {
-                held,
-                left,
+        match InboxNotice::decode(run.reply(entry)) {
+            Some(InboxNotice::Message {
+                delivery_id,
+                remaining,
                 timestamp_ns,
             }) => {
-                reader.fence.detect_restart(held.lead, timestamp_ns);
+                reader.fence.detect_restart(delivery_id.lead, timestamp_ns);
                 // Each reader is limited, but many together can still overrun the client's buffer.
                 reader.is_overrun |=
-                    readers.buffered > max_buffered && inboxes::is_of_consumer(reader.inbox());
+                    readers.buffered > max_buffered && inboxes::is_consumer_inbox(reader.inbox());
                 readers.buffered += run.body(entry).len();
                 let (headers, payload) = run.body(entry).split_at(entry.header_len as usize);
-                let is_acknowledged = readers.unconfirmed.has(reader.stream(), held.seq);
+                let is_acknowledged = readers
+                    .unconfirmed
+                    .is_acknowledged(reader.stream(), delivery_id.seq);
                 let delivery = Delivery {
-                    held,
-                    left,
+                    delivery_id,
+                    remaining,
                     is_acknowledged,
                     subject: run.subject,
                     headers,
                     payload,
                 };
-                if session.deliver(&local.own, number, &delivery, out) {
+                if session.deliver(&local.state, number, &delivery, out) {
                     conn.expect_responses(|| reply::subject(headers));
                     written += 1;
                 }
             }
-            Some(Word::Again) => {
+            Some(InboxNotice::RequestEnded) => {
                 reader.request_ended();
-                defer(local, conn.id(), Task::Empty(number));
+                defer(local, conn.id(), DeferredTask::Empty(number));
             }
-            Some(Word::Gone) => {
-                reader.has_no_consumer();
-                defer(local, conn.id(), Task::Empty(number));
-                defer(local, conn.id(), Task::Restore(number));
+            Some(InboxNotice::NoConsumer) => {
+                reader.on_no_consumer();
+                defer(local, conn.id(), DeferredTask::Empty(number));
+                defer(local, conn.id(), DeferredTask::Restore(number));
             }
             None => {}
         }
@@ -280,13 +302,13 @@ pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, o
     if was_paused && !session.is_paused() {
         connection.wake();
     }
-    defer(local, conn.id(), Task::Pump);
-    Picked::Written(written)
+    defer(local, conn.id(), DeferredTask::Pump);
+    RunSelection::Written(written)
 }
 
 /// Sends outstanding acknowledgements, and requests as many messages as the client can accept. Call it after deliveries were
 /// flushed, and on the connection's timer.
-pub fn pump<H: Host>(connection: &Connection<H>, conn: &Rc<Conn>) {
+pub fn pump<H: ConsumerHost>(connection: &Connection<H>, conn: &Rc<Conn>) {
     let Some(store) = connection.local.front.store().filter(|_| !conn.is_closed()) else {
         return;
     };
@@ -295,24 +317,29 @@ pub fn pump<H: Host>(connection: &Connection<H>, conn: &Rc<Conn>) {
         readers.buffered = buffered;
     }
     let (mut is_waiting, mut drained) = (false, Vec::new());
-    connection.session.borrow_mut().demands(|number, reader, demand| {
-        reader.say_passed(&store.streams);
-        if reader.auto_ack && buffered == 0 {
-            reader.acknowledge_all(&store.streams);
-        }
-        match demand {
-            Demand::UpTo(room) if buffered <= AHEAD_BYTES => reader.ask_up_to(&store.streams, room),
-            Demand::Cancelled if reader.open_count() == 0 => drained.push(number),
-            Demand::Cancelled => reader.withdraw(&store.streams),
-            _ => {}
-        }
-        is_waiting |= buffered > AHEAD_BYTES || (reader.auto_ack && reader.open_count() > 0);
-    });
+    connection
+        .session
+        .borrow_mut()
+        .for_each_reader(|number, reader, demand| {
+            reader.ack_withheld(&store.streams);
+            if reader.auto_ack && buffered == 0 {
+                reader.acknowledge_all(&store.streams);
+            }
+            match demand {
+                Demand::UpTo(capacity) if buffered <= MAX_BUFFERED_BYTES => {
+                    reader.pull_up_to(&store.streams, capacity)
+                }
+                Demand::Cancelled if reader.unacked_count() == 0 => drained.push(number),
+                Demand::Cancelled => reader.withdraw(&store.streams),
+                _ => {}
+            }
+            is_waiting |= buffered > MAX_BUFFERED_BYTES || (reader.auto_ack && reader.unacked_count() > 0);
+        });
     for number in drained {
         H::notify(connection, conn, Event::Drained(number));
     }
     if is_waiting {
-        H::maintenance(&connection.local.own)
+        H::maintenance(&connection.local.state)
             .blocked
             .borrow_mut()
             .insert(conn.id());
@@ -320,25 +347,25 @@ pub fn pump<H: Host>(connection: &Connection<H>, conn: &Rc<Conn>) {
 }
 
 /// Subscribes to the confirmations of acknowledgements. The frontend passes the runs of `id` to [`on_confirmation`].
-pub fn expect_confirmations<H: Host>(
+pub fn expect_confirmations<H: ConsumerHost>(
     connection: &Connection<H>,
     conn: &Rc<Conn>,
-    side: Side,
+    kind: ReaderKind,
     id: &[u8],
 ) -> Result<(), ConsumeError> {
     if conn.subscription(id).is_some() {
         return Ok(());
     }
     let local = &connection.local;
-    let filter = inboxes::confirmations_of(side, local.front.start, conn.id());
+    let filter = inboxes::confirmation_filter(kind, local.front.process_id, conn.id());
     local
         .worker
         .subscribe_internal(conn, filter.as_bytes(), None, id)
         .map_err(ConsumeError::Inbox)
 }
 
-pub fn confirmed<H: Host>(connection: &Connection<H>, run: &Run<'_>) {
-    if let Some((conn, number)) = inboxes::confirmed(run) {
-        defer(&connection.local, conn, Task::Confirm(number));
+pub fn on_confirmation<H: ConsumerHost>(connection: &Connection<H>, run: &Run<'_>) {
+    if let Some((conn, number)) = inboxes::find_confirmation(run) {
+        defer(&connection.local, conn, DeferredTask::Confirm(number));
     }
 }

@@ -66,11 +66,13 @@ impl<R: AsMut<Reader>> Readers<R> {
         };
         let count = earlier.len() + 1;
         // In a stream queue, an acknowledgement only grants credit, so there is nothing to confirm.
-        let frame = frame.filter(|_| !reader.is_of_log());
-        for held in earlier.into_iter().chain([last]) {
+        let frame = frame.filter(|_| !reader.is_stream_queue());
+        for delivery_id in earlier.into_iter().chain([last]) {
             match frame {
-                Some(frame) => self.unconfirmed.say(streams, reader, (held, kind.clone()), frame),
-                None => reader.say(streams, held, kind.clone(), None),
+                Some(frame) => self
+                    .unconfirmed
+                    .send(streams, reader, (delivery_id, kind.clone()), frame),
+                None => reader.send_ack(streams, delivery_id, kind.clone(), None),
             }
         }
         Some(frame.map_or(0, |_| count))

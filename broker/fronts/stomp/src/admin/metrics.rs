@@ -50,12 +50,12 @@ impl MetricSource for Metrics {
             Family::counter(name, help).with(&[], counter.load(Ordering::Relaxed))
         };
         let mut families: Vec<Family> = counters.into_iter().map(counter).collect();
-        let toll = self
+        let dead_counts = self
             .0
             .store()
-            .map(|store| store.queues.toll())
+            .map(|store| store.queues.death_counts())
             .unwrap_or_default();
-        let expired = toll.iter().find(|(reason, _)| *reason == "expired");
+        let expired = dead_counts.iter().find(|(reason, _)| *reason == "expired");
         families.push(
             Family::counter(
                 "mainstem_stomp_expired_messages_total",
@@ -67,7 +67,7 @@ impl MetricSource for Metrics {
             "mainstem_queue_dead_messages_total",
             "Queue messages dead-lettered or discarded, by reason; counted on the queue's leader.",
         );
-        families.push(toll.iter().fold(dead, |dead, (reason, count)| {
+        families.push(dead_counts.iter().fold(dead, |dead, (reason, count)| {
             dead.with(&[("reason", reason)], *count)
         }));
         let gauge =
@@ -79,10 +79,10 @@ impl MetricSource for Metrics {
             connections,
         ));
         Box::pin(async move {
-            let here = self.0.node.ask_all(|_| held_here()).await;
-            let (subscriptions, held) = here
+            let per_worker = self.0.node.query_workers(|_| worker_totals()).await;
+            let (subscriptions, unacknowledged) = per_worker
                 .into_iter()
-                .fold((0, 0), |sum, of| (sum.0 + of.0, sum.1 + of.1));
+                .fold((0, 0), |sum, totals| (sum.0 + totals.0, sum.1 + totals.1));
             families.push(gauge(
                 "mainstem_stomp_subscriptions",
                 "Client subscriptions on this node.",
@@ -91,7 +91,7 @@ impl MetricSource for Metrics {
             families.push(gauge(
                 "mainstem_stomp_unacknowledged_messages",
                 "Unacknowledged queue messages delivered to clients of this node.",
-                held,
+                unacknowledged,
             ));
             families
         })
@@ -99,21 +99,21 @@ impl MetricSource for Metrics {
 }
 
 /// Returns the number of subscriptions and of unacknowledged messages on this worker.
-fn held_here() -> (u64, u64) {
+fn worker_totals() -> (u64, u64) {
     let pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
-    let of_client = |pair: &front_common::Pair<_>| {
-        let look = |client: &mut crate::session::client::Client| {
-            let held: usize = client
+    let client_totals = |pair: &front_common::Pair<_>| {
+        let inspect = |client: &mut crate::session::client::Client| {
+            let unacknowledged: usize = client
                 .readers
                 .values()
-                .map(|reader| reader.of_queue.open_count())
+                .map(|reader| reader.queue_reader.unacked_count())
                 .sum();
-            (client.subscriptions.len() as u64, held as u64)
+            (client.subscriptions.len() as u64, unacknowledged as u64)
         };
-        pair.connection.with_client(look).unwrap_or_default()
+        pair.connection.with_client(inspect).unwrap_or_default()
     };
     pairs
         .iter()
-        .map(of_client)
-        .fold((0, 0), |sum, of| (sum.0 + of.0, sum.1 + of.1))
+        .map(client_totals)
+        .fold((0, 0), |sum, totals| (sum.0 + totals.0, sum.1 + totals.1))
 }

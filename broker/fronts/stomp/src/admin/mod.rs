@@ -1,4 +1,4 @@
 //! Monitoring.
 
-mod census;
+mod listing;
 pub(crate) mod metrics;

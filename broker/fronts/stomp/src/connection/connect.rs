@@ -9,7 +9,7 @@ use mainstem_core::auth::{AuthError, Credentials, Login, Principal};
 use wire_stomp::{Frame, HeartBeat, Version, encode};
 
 use crate::connection::Connection;
-use crate::connection::dispatch::{Session, Step, Then};
+use crate::connection::dispatch::{Continuation, PendingTask, Session};
 use crate::connection::heartbeat;
 use crate::consume::encoder;
 use crate::error::CloseReason;
@@ -19,12 +19,12 @@ use crate::session::client::Client;
 const SERVER: &str = concat!("mainstem/", env!("CARGO_PKG_VERSION"));
 
 /// Minimum interval between heartbeats sent by the broker.
-const SHORTEST_BEAT_MS: u32 = 100;
+const MIN_HEARTBEAT_MS: u32 = 100;
 /// Minimum grace period for a late client heartbeat. Otherwise the grace period is one heartbeat interval.
-const TOLERANCE: Duration = Duration::from_secs(1);
+const MIN_HEARTBEAT_GRACE: Duration = Duration::from_secs(1);
 
 /// Parameters of the CONNECT frame, kept while authentication is pending.
-struct Hello {
+struct ConnectParams {
     version: Version,
     heart_beat: HeartBeat,
     /// The `host` header: an account name, or just the server's host name.
@@ -37,25 +37,26 @@ pub(crate) fn connect(
     frame: &Frame<'_>,
 ) -> Result<(), CloseReason> {
     let version = frame.version().ok_or(CloseReason::UnknownVersion)?;
-    let hello = Hello {
+    let params = ConnectParams {
         version,
         heart_beat: frame.heart_beat()?,
         host: frame.headers.get("host").map(|host| (&*host).into()),
     };
     let (front, config) = (&connection.local.front, connection.local.front.config.load());
     let [user, password] = ["login", "passcode"].map(|name| frame.headers.get(name).unwrap_or_default());
-    let endpoint = Session::endpoint(&config, &connection.facts);
+    let endpoint = Session::endpoint(&config, &connection.info);
     match endpoint.authenticate(
         &front.access,
         &connection.label(conn),
         Credentials::password(&user, &password),
     ) {
-        Login::Done(outcome) => admit(connection, conn, &hello, outcome),
+        Login::Done(outcome) => admit(connection, conn, &params, outcome),
         Login::Pending(pending) => {
-            connection.session.borrow_mut().step = Some(Step::new(async move {
+            connection.session.borrow_mut().pending_task = Some(PendingTask::new(async move {
                 let outcome = pending.await;
-                let then: Then = Box::new(move |connection, conn| admit(connection, conn, &hello, outcome));
-                then
+                let continuation: Continuation =
+                    Box::new(move |connection, conn| admit(connection, conn, &params, outcome));
+                continuation
             }));
             Ok(())
         }
@@ -65,12 +66,12 @@ pub(crate) fn connect(
 fn admit(
     connection: &Connection,
     conn: &Rc<Conn>,
-    hello: &Hello,
+    params: &ConnectParams,
     outcome: Result<Principal, AuthError>,
 ) -> Result<(), CloseReason> {
     let front = &connection.local.front;
     // Ignore a `host` that is not an account, because clients also send the server's host name there.
-    let account = hello.host.as_deref().filter(|host| {
+    let account = params.host.as_deref().filter(|host| {
         front
             .node
             .accounts
@@ -86,7 +87,7 @@ fn admit(
         None => outcome,
     };
     let principal = outcome
-        .and_then(|principal| connection.facts.connect(principal))
+        .and_then(|principal| connection.info.connect(principal))
         .map_err(|error| match (error, account) {
             (AuthError::Credentials, _) => {
                 count(&front.counts.refused);
@@ -98,37 +99,37 @@ fn admit(
             _ => CloseReason::refused(error.to_string()),
         })?;
     connection.local.worker.set_principal(conn, &principal);
-    conn.set_encoder(encoder::of(hello.version));
-    conn.set_picks(true);
-    let HeartBeat { sends_ms, wants_ms } = hello.heart_beat;
+    conn.set_encoder(encoder::for_version(params.version));
+    conn.set_selects(true);
+    let HeartBeat { sends_ms, wants_ms } = params.heart_beat;
     let ours = HeartBeat {
         sends_ms: if wants_ms > 0 {
-            wants_ms.max(SHORTEST_BEAT_MS)
+            wants_ms.max(MIN_HEARTBEAT_MS)
         } else {
             0
         },
         wants_ms: sends_ms,
     };
     let interval = |ms: u32| Duration::from_millis(ms.into());
-    let mut client = Client::new(principal, hello.version);
-    client.beat = ours.interval_ms(hello.heart_beat).map(interval);
-    client.patience = hello
+    let mut client = Client::new(principal, params.version);
+    client.heartbeat_interval = ours.interval_ms(params.heart_beat).map(interval);
+    client.heartbeat_timeout = params
         .heart_beat
         .interval_ms(ours)
-        .map(|ms| interval(ms) + interval(ms).max(TOLERANCE));
+        .map(|ms| interval(ms) + interval(ms).max(MIN_HEARTBEAT_GRACE));
     let now = Instant::now();
     {
         let mut session = connection.session.borrow_mut();
-        session.version = Some(hello.version);
-        session.next_beat = client.beat.map(|beat| now + beat);
-        session.enter(client, limits(front, true));
+        session.version = Some(params.version);
+        session.next_heartbeat = client.heartbeat_interval.map(|period| now + period);
+        session.set_client(client, limits(front, true));
     }
-    let name = format!("{:x}-{}", front.start, conn.id());
+    let name = format!("{:x}-{}", front.process_id, conn.id());
     let worker = &connection.local.worker;
     worker.enqueue(conn, |out| {
-        encode::connected(out, hello.version, &name, SERVER, ours)
+        encode::connected(out, params.version, &name, SERVER, ours)
     });
     tracing::debug!("{} - connected", connection.label(conn));
-    heartbeat::look(connection, conn, now);
+    heartbeat::check(connection, conn, now);
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use front_common::Progress;
 use front_queues::consumers;
-use mainstem_core::{Conn, Entry, Picked, Run, Span};
+use mainstem_core::{Conn, Entry, Run, RunSelection, Span};
 use wire_stomp::{Command, Frame, Limits, Parsed, Parser, Version, encode};
 
 use crate::connection::connect;
@@ -27,22 +27,22 @@ pub struct Session {
     /// Set once the client is authenticated.
     pub(crate) client: Option<Box<Client>>,
     /// While this is set, no frames are processed.
-    pub(crate) step: Option<Step>,
+    pub(crate) pending_task: Option<PendingTask>,
     pub(crate) last_inbound: Instant,
     /// Time of the next heartbeat and timeout check. The connection's timer may also fire earlier, for other reasons.
-    pub(crate) next_look: Instant,
-    pub(crate) next_beat: Option<Instant>,
+    pub(crate) next_check: Instant,
+    pub(crate) next_heartbeat: Option<Instant>,
 }
 
-pub(crate) type Step = front_common::Step<Session>;
-pub(crate) type Then = front_common::Then<Session>;
+pub(crate) type PendingTask = front_common::Step<Session>;
+pub(crate) type Continuation = front_common::Continuation<Session>;
 
 /// The result of handling a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum FrameStatus {
     Done,
     /// The frame had no effect yet, and is processed again when the session's pending task completes.
-    Again,
+    Retry,
 }
 
 impl Session {
@@ -51,21 +51,21 @@ impl Session {
             parser: Parser::new(limits),
             version: None,
             client: None,
-            step: None,
+            pending_task: None,
             last_inbound: Instant::now(),
-            next_look: Instant::now(),
-            next_beat: None,
+            next_check: Instant::now(),
+            next_heartbeat: None,
         }
     }
 
     /// Installs the authenticated client, and the parser limits that apply after CONNECT.
-    pub(crate) fn enter(&mut self, client: Client, limits: Limits) {
+    pub(crate) fn set_client(&mut self, client: Client, limits: Limits) {
         self.parser.connected(client.version, limits);
         self.client = Some(Box::new(client));
     }
 
     pub(crate) fn is_busy(&self) -> bool {
-        self.step.is_some() || self.client.as_ref().is_some_and(|client| client.is_busy())
+        self.pending_task.is_some() || self.client.as_ref().is_some_and(|client| client.is_busy())
     }
 }
 
@@ -79,13 +79,13 @@ pub(crate) fn process(
     data: &[u8],
     shared: Option<&Bytes>,
 ) -> Result<Progress, CloseReason> {
-    let result = frames(connection, conn, data, shared);
-    connection.local.own.batch.borrow_mut().send();
+    let result = process_frames(connection, conn, data, shared);
+    connection.local.state.batch.borrow_mut().send();
     connection.session.borrow_mut().last_inbound = Instant::now();
     result
 }
 
-fn frames(
+fn process_frames(
     connection: &Connection,
     conn: &Rc<Conn>,
     data: &[u8],
@@ -100,45 +100,45 @@ fn frames(
                 needs = total;
                 break;
             }
-            Parsed::Frame(frame, len) => match one(connection, conn, &frame, buffer)? {
-                Turn::Done => used += len,
-                Turn::Again => break,
+            Parsed::Frame(frame, len) => match handle_frame(connection, conn, &frame, buffer)? {
+                FrameStatus::Done => used += len,
+                FrameStatus::Retry => break,
             },
         }
     }
     Ok(Progress { used, needs })
 }
 
-fn one(
+fn handle_frame(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
     buffer: Option<&Bytes>,
-) -> Result<Turn, CloseReason> {
-    let turn = match frame.command {
+) -> Result<FrameStatus, CloseReason> {
+    let status = match frame.command {
         Command::Connect | Command::Stomp => {
             connect::connect(connection, conn, frame)?;
-            Ok(Turn::Done)
+            Ok(FrameStatus::Done)
         }
         Command::Send => send::send(connection, conn, frame, buffer),
         Command::Subscribe => subscribe::subscribe(connection, conn, frame),
         Command::Unsubscribe => subscribe::unsubscribe(connection, conn, frame),
-        Command::Ack | Command::Nack => acks::answer(connection, conn, frame),
+        Command::Ack | Command::Nack => acks::acknowledge(connection, conn, frame),
         Command::Begin => transactions::begin(connection, conn, frame),
         Command::Commit => transactions::commit(connection, conn, frame),
         Command::Abort => transactions::abort(connection, conn, frame),
         Command::Disconnect => {
             let receipt = frame.receipt().map(|receipt| (&*receipt).into());
-            connection.with_client(|client| client.leaves = Some(receipt));
-            leave(connection, conn);
-            Ok(Turn::Done)
+            connection.with_client(|client| client.pending_disconnect = Some(receipt));
+            finish_disconnect(connection, conn);
+            Ok(FrameStatus::Done)
         }
     };
-    turn.map_err(|refusal: Refusal| refusal.of(frame))
+    status.map_err(|refusal: Refusal| refusal.into_close_reason(frame))
 }
 
 /// Sends a RECEIPT if the client requested one.
-pub(crate) fn receipt(connection: &Connection, conn: &Rc<Conn>, id: Option<&str>) {
+pub(crate) fn send_receipt(connection: &Connection, conn: &Rc<Conn>, id: Option<&str>) {
     let version = connection.session.borrow().version;
     if let (Some(id), Some(version)) = (id, version) {
         let worker = &connection.local.worker;
@@ -147,60 +147,65 @@ pub(crate) fn receipt(connection: &Connection, conn: &Rc<Conn>, id: Option<&str>
 }
 
 /// Completes a frame that awaits no outcomes, and sends its receipt if requested.
-pub(crate) fn done(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Turn {
-    receipt(connection, conn, frame.receipt().as_deref());
-    Turn::Done
+pub(crate) fn complete_frame(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> FrameStatus {
+    send_receipt(connection, conn, frame.receipt().as_deref());
+    FrameStatus::Done
 }
 
 /// Records one outcome for the pending frame `number`, and sends its receipt after the last.
-pub(crate) fn answered(connection: &Connection, conn: &Rc<Conn>, number: u64) {
-    let done = connection.with_client(|client| client.receipts.answered(number));
-    if let Some(id) = done.flatten() {
-        receipt(connection, conn, id.as_deref());
-        leave(connection, conn);
+pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, number: u64) {
+    let completed = connection.with_client(|client| client.receipts.record_outcome(number));
+    if let Some(id) = completed.flatten() {
+        send_receipt(connection, conn, id.as_deref());
+        finish_disconnect(connection, conn);
         connection.wake();
     }
 }
 
 /// Closes the connection after DISCONNECT, once all earlier frames have completed.
-fn leave(connection: &Connection, conn: &Rc<Conn>) {
+fn finish_disconnect(connection: &Connection, conn: &Rc<Conn>) {
     let id = connection.with_client(|client| match client.receipts.is_empty() {
-        true => client.leaves.clone(),
+        true => client.pending_disconnect.clone(),
         false => None,
     });
     if let Some(id) = id.flatten() {
-        for reader in consumers::closable(connection) {
-            consumers::end(connection, conn, reader);
+        for reader in consumers::closable_readers(connection) {
+            consumers::stop_reader(connection, conn, reader);
         }
-        receipt(connection, conn, id.as_deref());
+        send_receipt(connection, conn, id.as_deref());
         connection.close(CloseReason::Disconnected);
     }
 }
 
 /// Waits until the session can process frames again, and runs the continuation of its pending task.
 pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
-    connection.poll_step(conn, cx, |session| &mut session.step, || ())
+    connection.poll_step(conn, cx, |session| &mut session.pending_task, || ())
 }
 
 /// Selects the messages of a run that subscription `id` receives. Encodes them into `out` unless the run is delivered unchanged.
-pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut Vec<u8>) -> Picked {
+pub(crate) fn select_messages(
+    connection: &Connection,
+    run: &Run<'_>,
+    id: &[u8],
+    out: &mut Vec<u8>,
+) -> RunSelection {
     let id = match Id::read(id) {
         Id::Live(live) => live,
-        Id::Queue(number) => return consumers::arrive(connection, run, number, out),
-        Id::Owner => return Picked::Written(0),
+        Id::Queue(number) => return consumers::on_inbox_run(connection, run, number, out),
+        Id::Owner => return RunSelection::Written(0),
         Id::Confirmations => {
-            consumers::confirmed(connection, run);
-            return Picked::Written(0);
+            consumers::on_confirmation(connection, run);
+            return RunSelection::Written(0);
         }
     };
-    if id.is_wild && run.subject.first() == Some(&b'$') {
-        return Picked::Written(0);
+    if id.starts_with_wildcard && run.subject.first() == Some(&b'$') {
+        return RunSelection::Written(0);
     }
     // On a captured subject, a NATS reply subject is for the PubAck. Other reply addresses are in the headers.
     let hides_reply = run.entries.iter().any(|entry| !entry.reply.is_empty())
         && send::routes(connection).is_some_and(|routes| routes.is_captured(run.subject));
-    if !id.selects && !hides_reply {
-        return Picked::All;
+    if !id.has_selector && !hides_reply {
+        return RunSelection::All;
     }
     let session = connection.session.borrow();
     let selector = session
@@ -208,15 +213,15 @@ pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut 
         .as_ref()
         .and_then(|client| match client.subscriptions.get(id.key)? {
             Subscribed::Live { selector, .. } => selector.as_ref(),
-            Subscribed::Queue(_) | Subscribed::Own(_) => None,
+            Subscribed::Queue(_) | Subscribed::Dedicated(_) => None,
         });
     let Some(version) = session.version else {
-        return Picked::All;
+        return RunSelection::All;
     };
     let mut written = 0;
     for entry in run.entries {
         let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
-        if selector.is_none_or(|selector| selectors::selects(selector, block)) {
+        if selector.is_none_or(|selector| selectors::matches_headers(selector, block)) {
             let entry = &if hides_reply {
                 Entry {
                     reply: Span::default(),
@@ -225,22 +230,22 @@ pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut 
             } else {
                 *entry
             };
-            encoder::of(version).one(out, run, entry, &id, payload);
+            encoder::for_version(version).put_frame(out, run, entry, &id, payload);
             written += 1;
         }
     }
-    Picked::Written(written)
+    RunSelection::Written(written)
 }
 
 /// Sends the final ERROR frame, if the close reason has one.
-pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+pub(crate) fn send_error_frame(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
     let version = connection.session.borrow().version;
     let worker = &connection.local.worker;
     match reason {
         CloseReason::UnknownVersion => worker.enqueue(conn, encode::unknown_version),
-        CloseReason::Told(told) => worker.enqueue(conn, |out| {
-            let receipt = told.receipt.as_deref();
-            encode::error(out, version, &told.message, receipt, &told.frame);
+        CloseReason::ErrorFrame(error) => worker.enqueue(conn, |out| {
+            let receipt = error.receipt.as_deref();
+            encode::error(out, version, &error.message, receipt, &error.frame);
         }),
         _ => {}
     }

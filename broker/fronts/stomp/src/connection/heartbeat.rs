@@ -11,9 +11,9 @@ use crate::connection::{Connection, WithClient};
 use crate::error::CloseReason;
 
 /// Check interval for a client with heartbeats disabled in both directions.
-const SELDOM: Duration = Duration::from_secs(300);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// Minimum check interval before authentication. It applies when a password check outlasts the CONNECT timeout.
-const SOON: Duration = Duration::from_secs(1);
+const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Handles a timer event. Timers carry no reason, so this checks every deadline.
 pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
@@ -29,56 +29,60 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
         {
             return connection.close(CloseReason::WriteDeadline);
         }
-        connection.watch_write(conn.id());
+        connection.schedule_write_check(conn.id());
     }
-    let next_look = connection.session.borrow().next_look;
-    if now >= next_look {
-        look(connection, conn, now);
+    let next_check = connection.session.borrow().next_check;
+    if now >= next_check {
+        check(connection, conn, now);
     }
     consumers::pump(connection, conn);
 }
 
 /// Enforces the CONNECT and heartbeat timeouts, sends a heartbeat if one is due, and schedules the next check.
-pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
-    let (is_waiting, last_inbound, next_beat, times) = {
+pub(crate) fn check(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
+    let (is_paused, last_inbound, next_heartbeat, heartbeats) = {
         let session = connection.session.borrow();
-        let times = session
+        let heartbeats = session
             .client
             .as_ref()
-            .map(|client| (client.patience, client.beat));
+            .map(|client| (client.heartbeat_timeout, client.heartbeat_interval));
         // A paused connection is not read, so its silence does not count.
-        let is_waiting = session.is_busy();
-        let last_inbound = if is_waiting { now } else { session.last_inbound };
-        (is_waiting, last_inbound, session.next_beat, times)
+        let is_paused = session.is_busy();
+        let last_inbound = if is_paused { now } else { session.last_inbound };
+        (is_paused, last_inbound, session.next_heartbeat, heartbeats)
     };
-    let next = match times {
+    let next = match heartbeats {
         None => {
             let limit = connection.local.front.config.load().connect_timeout_ms;
-            let deadline = connection.facts.start + Duration::from_millis(limit);
-            if now >= deadline && !is_waiting {
+            let deadline = connection.info.start + Duration::from_millis(limit);
+            if now >= deadline && !is_paused {
                 return connection.close(CloseReason::refused(
                     "timed out waiting for CONNECT (stomp.connect_timeout)",
                 ));
             }
-            deadline.max(now + SOON)
+            deadline.max(now + LOGIN_CHECK_INTERVAL)
         }
-        Some((patience, beat)) => {
-            let until = patience.map(|patience| last_inbound + patience);
-            if until.is_some_and(|until| now >= until) {
+        Some((timeout, interval)) => {
+            let expires_at = timeout.map(|timeout| last_inbound + timeout);
+            if expires_at.is_some_and(|expires_at| now >= expires_at) {
                 return connection.close(CloseReason::refused("heart-beat timeout"));
             }
-            let next_beat = match (beat, next_beat) {
-                (Some(beat), Some(at)) if now >= at => {
+            let next_heartbeat = match (interval, next_heartbeat) {
+                (Some(interval), Some(at)) if now >= at => {
                     let worker = &connection.local.worker;
                     worker.enqueue(conn, |out| out.extend_from_slice(HEART_BEAT));
-                    Some(now + beat)
+                    Some(now + interval)
                 }
                 (_, at) => at,
             };
-            connection.session.borrow_mut().next_beat = next_beat;
-            until.into_iter().chain(next_beat).min().unwrap_or(now + SELDOM)
+            connection.session.borrow_mut().next_heartbeat = next_heartbeat;
+            expires_at
+                .into_iter()
+                .chain(next_heartbeat)
+                .min()
+                .unwrap_or(now + IDLE_CHECK_INTERVAL)
         }
     };
-    connection.session.borrow_mut().next_look = next;
+    connection.session.borrow_mut().next_check = next;
     connection.local.timers.schedule(next, conn.id());
 }

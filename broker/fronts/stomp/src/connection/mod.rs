@@ -15,7 +15,7 @@ use bytes::Bytes;
 use front_common::{Close, Progress};
 use front_queues::consumers::{self, Maintenance};
 use front_queues::count;
-use mainstem_core::{Conn, Encoder, Picked, Run};
+use mainstem_core::{Conn, Encoder, Run, RunSelection};
 use mainstem_streams::{FrontId, PublishBatch};
 
 use crate::connection::dispatch::Session;
@@ -29,16 +29,16 @@ pub(crate) type Connection = front_common::Connection<Session>;
 pub type Local = front_common::Local<Session>;
 
 /// STOMP-specific state of each worker.
-pub struct Own {
+pub struct WorkerState {
     /// Stream publishes from this worker's connections, submitted at the end of each read.
     pub(crate) batch: RefCell<PublishBatch>,
     pub(crate) consumers: Maintenance,
 }
 
-impl Default for Own {
+impl Default for WorkerState {
     fn default() -> Self {
         Self {
-            batch: RefCell::new(PublishBatch::of(FrontId::STOMP)),
+            batch: RefCell::new(PublishBatch::for_front(FrontId::STOMP)),
             consumers: Maintenance::default(),
         }
     }
@@ -47,12 +47,12 @@ impl Default for Own {
 /// Access to a connection's authenticated client.
 pub(crate) trait WithClient {
     /// Calls `f` with the client, if it is authenticated. The session stays borrowed, so `f` must not trigger deliveries.
-    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R>;
+    fn with_client<R>(&self, f: impl FnOnce(&mut Client) -> R) -> Option<R>;
 }
 
 impl WithClient for Connection {
-    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R> {
-        self.session.borrow_mut().client.as_deref_mut().map(look)
+    fn with_client<R>(&self, f: impl FnOnce(&mut Client) -> R) -> Option<R> {
+        self.session.borrow_mut().client.as_deref_mut().map(f)
     }
 }
 
@@ -60,14 +60,14 @@ impl front_common::Session for Session {
     type Front = Front;
     type Close = CloseReason;
     type Greeting = ();
-    type Own = Own;
+    type WorkerState = WorkerState;
 
     fn new(front: &Arc<Front>, _greeting: Option<()>) -> Self {
         Self::new(limits(front, false))
     }
 
     fn encoder() -> &'static dyn Encoder {
-        encoder::of(wire_stomp::Version::V1_0)
+        encoder::for_version(wire_stomp::Version::V1_0)
     }
 
     fn kind(is_websocket: bool) -> &'static str {
@@ -97,7 +97,7 @@ impl front_common::Session for Session {
         connection
             .local
             .timers
-            .schedule(connection.facts.start + timeout, conn.id());
+            .schedule(connection.info.start + timeout, conn.id());
     }
 
     #[inline]
@@ -123,15 +123,15 @@ impl front_common::Session for Session {
     }
 
     fn sent(connection: &Connection, _slices: &[IoSlice<'_>], _count: usize) {
-        consumers::sent(connection);
+        consumers::on_sent(connection);
     }
 
     fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
         heartbeat::on_timer(connection, conn);
     }
 
-    fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
-        dispatch::farewell(connection, conn, reason);
+    fn write_close_message(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+        dispatch::send_error_frame(connection, conn, reason);
     }
 
     fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
@@ -140,9 +140,9 @@ impl front_common::Session for Session {
             count(&counts.slow_consumers);
             tracing::info!("{} - slow consumer: {}", connection.label(conn), reason.name());
         }
-        if let CloseReason::Told(told) = reason {
+        if let CloseReason::ErrorFrame(error) = reason {
             count(&counts.errors);
-            tracing::info!("{} - connection error: {}", connection.label(conn), told.message);
+            tracing::info!("{} - connection error: {}", connection.label(conn), error.message);
         }
         tracing::debug!(
             "{} - connection closed: {}",
@@ -152,7 +152,7 @@ impl front_common::Session for Session {
         let client = connection.session.borrow_mut().client.take();
         if let (Some(mut client), Some(store)) = (client, connection.local.front.store()) {
             for reader in client.readers.values_mut() {
-                reader.of_queue.close(&store, conn.pending_bytes() == 0);
+                reader.queue_reader.close(&store, conn.pending_bytes() == 0);
             }
             for name in &client.exclusive {
                 store.owner_left(
@@ -164,7 +164,13 @@ impl front_common::Session for Session {
         }
     }
 
-    fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], _own: bool, out: &mut Vec<u8>) -> Picked {
-        dispatch::pick(connection, run, id, out)
+    fn pick(
+        connection: &Connection,
+        run: &Run<'_>,
+        id: &[u8],
+        _own: bool,
+        out: &mut Vec<u8>,
+    ) -> RunSelection {
+        dispatch::select_messages(connection, run, id, out)
     }
 }

@@ -2,19 +2,19 @@
 
 use std::rc::Rc;
 
-use front_queues::MAX_ASKED;
+use front_queues::MAX_PULL_BATCH;
 use front_queues::consumers::{
-    self, ConsumeError, Delivery, Demand, Event, Host, Maintenance, Options, Readers,
+    self, ConsumeError, ConsumerHost, Delivery, Demand, Event, Maintenance, ReaderOptions, Readers,
 };
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
 use mainstem_message::stomp;
-use mainstem_queues::{Offset, Side, StreamFilter, Wish};
+use mainstem_queues::{Offset, QueueDeclaration, ReaderKind, StreamFilter};
 use mainstem_streams::StreamRef;
 use wire_stomp::{AckMode, Version, encode};
 
 use crate::connection::dispatch::{self, Session};
-use crate::connection::{Connection, Own, WithClient};
+use crate::connection::{Connection, WithClient, WorkerState};
 use crate::consume::encoder::Id;
 use crate::consume::selectors::Selection;
 use crate::error::{CloseReason, Kind, Refusal};
@@ -22,7 +22,7 @@ use crate::error::{CloseReason, Kind, Refusal};
 use crate::session::destination::{self, Route};
 
 /// Options of a SUBSCRIBE frame for a queue.
-pub(crate) struct Wanted {
+pub(crate) struct SubscribeOptions {
     /// The subscription's `id` header, which STOMP 1.0 may omit.
     pub(crate) key: Option<Box<str>>,
     pub(crate) destination: Box<str>,
@@ -38,59 +38,66 @@ pub(crate) struct Wanted {
 }
 
 pub struct Reader {
-    wanted: Wanted,
+    requested: SubscribeOptions,
     /// Prefix of the stored subjects of messages that arrived through a topic.
-    topics: String,
+    topic_prefix: String,
     /// Set on UNSUBSCRIBE. An auto-ack reader stays alive until its buffered deliveries have been written to the socket.
     is_cancelled: bool,
     /// Set by an embedded client to stop new deliveries while it keeps its unacknowledged messages.
     pub(crate) is_paused: bool,
     /// Tracks unacknowledged messages. In auto-ack mode, these are the messages not yet written to the socket.
-    pub(crate) of_queue: front_queues::Reader,
+    pub(crate) queue_reader: front_queues::Reader,
 }
 
 /// Starts consuming a queue, and returns the new reader's number.
 pub(crate) fn begin(
     connection: &Connection,
     conn: &Rc<Conn>,
-    (wish, stream): (Wish, StreamRef),
-    wanted: Wanted,
+    (declaration, stream): (QueueDeclaration, StreamRef),
+    requested: SubscribeOptions,
 ) -> Result<u32, Refusal> {
-    let most = match wanted.mode {
-        AckMode::Auto => MAX_ASKED,
+    let max_prefetch = match requested.mode {
+        AckMode::Auto => MAX_PULL_BATCH,
         _ => connection.local.front.config.load().max_prefetch,
     };
-    let prefetch = match wanted.prefetch {
-        0 => most,
-        prefetch => prefetch.min(most),
+    let prefetch = match requested.prefetch {
+        0 => max_prefetch,
+        prefetch => prefetch.min(max_prefetch),
     };
-    let selector = wanted
+    let selector = requested
         .selection
         .as_ref()
-        .and_then(|of| of.for_leader.clone())
+        .and_then(|item| item.for_leader.clone())
         .unwrap_or_default();
-    let filter = wanted.filter.clone();
-    let options = Options {
+    let filter = requested.filter.clone();
+    let options = ReaderOptions {
         filter: Some(&filter),
-        auto_ack: wanted.mode == AckMode::Auto,
+        auto_ack: requested.mode == AckMode::Auto,
         prefetch,
-        priority: wanted.priority,
-        offset: wanted.offset,
+        priority: requested.priority,
+        offset: requested.offset,
         selector: &selector,
     };
-    let (topics, destination) = (
-        mainstem_queues::topics_of(&stream),
-        wanted.destination.to_string(),
+    let (topic_prefix, destination) = (
+        mainstem_queues::topic_prefix_of(&stream),
+        requested.destination.to_string(),
     );
-    let wrap = |of_queue| Reader {
-        wanted,
-        topics,
+    let wrap = |queue_reader| Reader {
+        requested,
+        topic_prefix,
         is_cancelled: false,
         is_paused: false,
-        of_queue,
+        queue_reader,
     };
-    let begun = consumers::begin(connection, conn, (wish, stream), Side::Stomp, &options, wrap);
-    begun.map_err(|error| match error {
+    let started = consumers::start_reader(
+        connection,
+        conn,
+        (declaration, stream),
+        ReaderKind::Stomp,
+        &options,
+        wrap,
+    );
+    started.map_err(|error| match error {
         ConsumeError::Denied(_) => Refusal::Forbidden(destination),
         error => Refusal::session(error.to_string()),
     })
@@ -98,15 +105,15 @@ pub(crate) fn begin(
 
 impl AsMut<front_queues::Reader> for Reader {
     fn as_mut(&mut self) -> &mut front_queues::Reader {
-        &mut self.of_queue
+        &mut self.queue_reader
     }
 }
 
-impl Host for Session {
+impl ConsumerHost for Session {
     type Reader = Reader;
 
-    fn maintenance(own: &Own) -> &Maintenance {
-        &own.consumers
+    fn maintenance(stored: &WorkerState) -> &Maintenance {
+        &stored.consumers
     }
 
     fn inbox_id(reader: u32) -> Vec<u8> {
@@ -118,14 +125,14 @@ impl Host for Session {
         Some((&mut client.readers, &client.principal))
     }
 
-    fn demands(&mut self, mut visit: impl FnMut(u32, &mut front_queues::Reader, Demand)) {
+    fn for_each_reader(&mut self, mut visit: impl FnMut(u32, &mut front_queues::Reader, Demand)) {
         let Some(client) = self.client.as_deref_mut() else {
             return;
         };
         for (&number, reader) in client.readers.iter_mut() {
             visit(
                 number,
-                &mut reader.of_queue,
+                &mut reader.queue_reader,
                 if reader.is_cancelled {
                     Demand::Cancelled
                 } else {
@@ -135,7 +142,13 @@ impl Host for Session {
         }
     }
 
-    fn deliver(&mut self, _own: &Own, number: u32, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> bool {
+    fn deliver(
+        &mut self,
+        _own: &WorkerState,
+        number: u32,
+        delivery: &Delivery<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool {
         let Some(client) = self.client.as_deref_mut() else {
             return false;
         };
@@ -143,25 +156,25 @@ impl Host for Session {
             return false;
         };
         if let Some(kind) = reader
-            .wanted
+            .requested
             .selection
             .as_ref()
-            .and_then(|of| of.refusal(delivery.headers))
+            .and_then(|item| item.settle_mismatch(delivery.headers))
         {
-            reader.of_queue.pass(delivery.held, kind);
+            reader.queue_reader.withhold(delivery.delivery_id, kind);
             return false;
         }
-        let Some(message) = reader.of_queue.arrived(
-            delivery.held,
+        let Some(message) = reader.queue_reader.on_delivery(
+            delivery.delivery_id,
             delivery.is_acknowledged,
-            !reader.is_cancelled && (!reader.is_paused || reader.of_queue.is_of_log()),
+            !reader.is_cancelled && (!reader.is_paused || reader.queue_reader.is_stream_queue()),
         ) else {
             return false;
         };
         let (exchange, _) = mainstem_message::route(delivery.headers).unwrap_or_default();
         client.principal.account().exchanges.consumed(exchange, 1);
-        if delivery.held.delivered > 1 {
-            let queue = &*reader.of_queue.wish().name;
+        if delivery.delivery_id.delivered > 1 {
+            let queue = &*reader.queue_reader.declaration().name;
             client.principal.account().redeliveries.consumed(queue, 1);
         }
         reader.write(out, client.version, &format!("{number}.{message}"), delivery);
@@ -170,18 +183,18 @@ impl Host for Session {
 
     fn notify(connection: &Connection, conn: &Rc<Conn>, event: Event) {
         match event {
-            Event::Confirmed(frame) => dispatch::answered(connection, conn, frame),
+            Event::Confirmed(frame) => dispatch::on_outcome(connection, conn, frame),
             Event::Unconfirmed(frame) => {
                 let receipt = connection.with_client(|client| client.receipts.failed(frame));
-                let why = "acknowledgement outcome is unknown: the message may be redelivered";
-                connection.close(CloseReason::told(Kind::Refused, why, receipt.flatten()));
+                let reason = "acknowledgement outcome is unknown: the message may be redelivered";
+                connection.close(CloseReason::with_error(Kind::Refused, reason, receipt.flatten()));
             }
             Event::Deleted(number) => {
                 if let Some(reader) =
-                    consumers::end(connection, conn, number).filter(|reader| !reader.is_cancelled)
+                    consumers::stop_reader(connection, conn, number).filter(|reader| !reader.is_cancelled)
                 {
-                    let why = Refusal::Deleted(reader.of_queue.wish().name.to_string());
-                    connection.close(CloseReason::refused(why.to_string()));
+                    let reason = Refusal::Deleted(reader.queue_reader.declaration().name.to_string());
+                    connection.close(CloseReason::refused(reason.to_string()));
                 }
             }
             Event::Denied => connection.close(CloseReason::refused(
@@ -194,7 +207,7 @@ impl Host for Session {
                 "delivery acknowledgement timed out after {} ms (x-consumer-timeout)",
                 timeout.as_millis()
             ))),
-            Event::Drained(number) => drop(consumers::end(connection, conn, number)),
+            Event::Drained(number) => drop(consumers::stop_reader(connection, conn, number)),
             Event::Empty(_) | Event::Tick => {}
         }
     }
@@ -202,12 +215,12 @@ impl Host for Session {
 
 impl Reader {
     pub(crate) fn mode(&self) -> AckMode {
-        self.wanted.mode
+        self.requested.mode
     }
 
     /// For a subscription to an exchange, returns the destination that the message was originally sent to.
-    fn route_of(&self, block: &[u8]) -> Option<String> {
-        self.of_queue.wish().binding.as_ref()?;
+    fn exchange_destination(&self, block: &[u8]) -> Option<String> {
+        self.queue_reader.declaration().binding.as_ref()?;
         let (exchange, key) = mainstem_message::route(block)?;
         let route = Route {
             exchange: exchange.into(),
@@ -218,27 +231,33 @@ impl Reader {
 
     /// Encodes a delivery as a MESSAGE frame.
     fn write(&self, out: &mut Vec<u8>, version: Version, id: &str, message: &Delivery<'_>) {
-        let (delivered, payload) = (message.held.delivered, message.payload);
+        let (delivered, payload) = (message.delivery_id.delivered, message.payload);
         let delivery = encode::Delivery {
-            subscription: self.wanted.key.as_deref(),
+            subscription: self.requested.key.as_deref(),
             message_id: id,
-            ack: (self.wanted.mode != AckMode::Auto).then_some(id),
+            ack: (self.requested.mode != AckMode::Auto).then_some(id),
         };
         encode::delivery(out, version, &delivery);
         let headers = stomp::decode(message.headers, b"");
-        let before = delivered.saturating_sub(1).to_string();
-        let again = [
+        let earlier_deliveries = delivered.saturating_sub(1).to_string();
+        let redelivery_headers = [
             ("redelivered", if delivered > 1 { "true" } else { "false" }),
-            ("x-delivery-count", &*before),
+            ("x-delivery-count", &*earlier_deliveries),
         ];
-        let own = headers.iter().map(|(name, value)| (&**name, &**value));
-        let own = own.filter(|(name, _)| again.iter().all(|(of, _)| of != name));
-        let all = own.chain(again.into_iter().take(1 + usize::from(delivered > 1)));
-        let topic = message.subject.strip_prefix(self.topics.as_bytes());
-        let came_by = topic
-            .map(destination::of_subject)
-            .or_else(|| self.route_of(message.headers));
-        let destination = came_by.as_deref().unwrap_or(&self.wanted.destination);
+        let stored = headers.iter().map(|(name, value)| (&**name, &**value));
+        let stored = stored.filter(|(name, _)| redelivery_headers.iter().all(|(item, _)| item != name));
+        let all = stored.chain(
+            redelivery_headers
+                .into_iter()
+                .take(1 + usize::from(delivered > 1)),
+        );
+        let topic = message.subject.strip_prefix(self.topic_prefix.as_bytes());
+        let original_destination = topic
+            .map(destination::from_subject)
+            .or_else(|| self.exchange_destination(message.headers));
+        let destination = original_destination
+            .as_deref()
+            .unwrap_or(&self.requested.destination);
         encode::message(out, version, destination, all, payload.len());
         out.extend_from_slice(payload);
         out.extend_from_slice(encode::END);
@@ -246,18 +265,25 @@ impl Reader {
 }
 
 /// Ends a subscription and returns its queue. Unacknowledged messages are requeued for other consumers.
-pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) -> Option<(Wish, StreamRef)> {
+pub(crate) fn end(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u32,
+) -> Option<(QueueDeclaration, StreamRef)> {
     let (queue, is_draining) = connection.with_client(|client| {
         let reader = client.readers.get_mut(&number)?;
         reader.is_cancelled = true;
-        let (wish, stream) = (reader.of_queue.wish().clone(), reader.of_queue.stream().clone());
+        let (declaration, stream) = (
+            reader.queue_reader.declaration().clone(),
+            reader.queue_reader.stream().clone(),
+        );
         // Evict the queue from the cache, because it may be about to be deleted.
-        client.queues.retain(|known, _| known.name != wish.name);
-        Some(((wish, stream), reader.mode() == AckMode::Auto))
+        client.queues.retain(|cached, _| cached.name != declaration.name);
+        Some(((declaration, stream), reader.mode() == AckMode::Auto))
     })??;
     match is_draining {
         true => consumers::pump(connection, conn),
-        false => drop(consumers::end(connection, conn, number)),
+        false => drop(consumers::stop_reader(connection, conn, number)),
     }
     Some(queue)
 }

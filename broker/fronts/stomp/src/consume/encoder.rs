@@ -15,7 +15,7 @@ static V1_0: MessageEncoder = MessageEncoder(Version::V1_0);
 static V1_1: MessageEncoder = MessageEncoder(Version::V1_1);
 static V1_2: MessageEncoder = MessageEncoder(Version::V1_2);
 
-pub(crate) fn of(version: Version) -> &'static MessageEncoder {
+pub(crate) fn for_version(version: Version) -> &'static MessageEncoder {
     match version {
         Version::V1_0 => &V1_0,
         Version::V1_1 => &V1_1,
@@ -24,7 +24,7 @@ pub(crate) fn of(version: Version) -> &'static MessageEncoder {
 }
 
 /// Prefix of the IDs of live messages, whose acknowledgements are ignored.
-pub(crate) const LIVE: char = 't';
+pub(crate) const LIVE_ID_PREFIX: char = 't';
 
 thread_local! {
     /// Counter for live message IDs. A connection never leaves its thread, so they are unique per connection.
@@ -51,9 +51,9 @@ pub(crate) struct Live<'a> {
     pub(crate) has_id: bool,
     /// Whether MESSAGE frames carry an `ack` header.
     pub(crate) acks: bool,
-    pub(crate) selects: bool,
+    pub(crate) has_selector: bool,
     /// Whether the filter starts with a wildcard.
-    pub(crate) is_wild: bool,
+    pub(crate) starts_with_wildcard: bool,
     /// Marks the second filter of a subscription: `a.#` needs both `a` and `a.>`.
     pub(crate) is_second: bool,
 }
@@ -69,7 +69,13 @@ impl<'a> Id<'a> {
             Self::Confirmations => vec![CONFIRMATIONS],
             Self::Owner => vec![OWNER],
             Self::Live(live) => {
-                let flags = [live.has_id, live.acks, live.selects, live.is_wild, live.is_second];
+                let flags = [
+                    live.has_id,
+                    live.acks,
+                    live.has_selector,
+                    live.starts_with_wildcard,
+                    live.is_second,
+                ];
                 let bits = (0..).zip(flags).map(|(at, is_set)| u8::from(is_set) << at).sum();
                 [&[bits][..], live.key.as_bytes()].concat()
             }
@@ -88,8 +94,8 @@ impl<'a> Id<'a> {
                     key: std::str::from_utf8(rest).unwrap_or_default(),
                     has_id: is_set(0),
                     acks: is_set(1),
-                    selects: is_set(2),
-                    is_wild: is_set(3),
+                    has_selector: is_set(2),
+                    starts_with_wildcard: is_set(3),
                     is_second: is_set(4),
                 })
             }
@@ -101,7 +107,7 @@ impl MessageEncoder {
     fn put_head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &Live<'_>, destination: &str) {
         let number = WRITTEN.get();
         WRITTEN.set(number + 1);
-        let message_id = format!("{LIVE}{number}");
+        let message_id = format!("{LIVE_ID_PREFIX}{number}");
         let delivery = encode::Delivery {
             subscription: id.has_id.then_some(id.key),
             message_id: &message_id,
@@ -118,8 +124,15 @@ impl MessageEncoder {
     }
 
     /// Encodes one complete MESSAGE frame.
-    pub(crate) fn one(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &Live<'_>, payload: &[u8]) {
-        self.put_head(out, run, entry, id, &destination::of_subject(run.subject));
+    pub(crate) fn put_frame(
+        &self,
+        out: &mut Vec<u8>,
+        run: &Run<'_>,
+        entry: &Entry,
+        id: &Live<'_>,
+        payload: &[u8],
+    ) {
+        self.put_head(out, run, entry, id, &destination::from_subject(run.subject));
         out.extend_from_slice(payload);
         out.extend_from_slice(encode::END);
     }
@@ -128,7 +141,7 @@ impl MessageEncoder {
 impl Encoder for MessageEncoder {
     fn run(&self, out: &mut Vec<u8>, run: &Run<'_>, id: &[u8]) {
         let Id::Live(id) = Id::read(id) else { return };
-        let destination = destination::of_subject(run.subject);
+        let destination = destination::from_subject(run.subject);
         for entry in run.entries {
             self.put_head(out, run, entry, &id, &destination);
             out.extend_from_slice(&run.body(entry)[entry.header_len as usize..]);
@@ -138,7 +151,7 @@ impl Encoder for MessageEncoder {
 
     fn head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &[u8]) -> usize {
         if let Id::Live(id) = Id::read(id) {
-            self.put_head(out, run, entry, &id, &destination::of_subject(run.subject));
+            self.put_head(out, run, entry, &id, &destination::from_subject(run.subject));
         }
         entry.header_len as usize
     }
@@ -153,11 +166,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_come_back() {
+    fn subscription_ids_round_trip() {
         let live = Live {
             key: "a",
             has_id: true,
-            selects: true,
+            has_selector: true,
             is_second: true,
             ..Live::default()
         };

@@ -5,7 +5,7 @@ use mainstem_streams::AckKind;
 use wire_stomp::selector::Selector;
 
 /// Redelivery delay for a non-matching message, which an older leader without selector support may deliver.
-const NOT_AGAIN_NS: u64 = 1_000_000_000;
+const MISMATCH_NAK_DELAY_NS: u64 = 1_000_000_000;
 
 /// The selector of a subscription that reads a queue.
 pub(crate) struct Selection {
@@ -17,10 +17,10 @@ pub(crate) struct Selection {
 
 impl Selection {
     /// Returns how to settle a message that does not match; `None` if it matches and goes to the client.
-    pub(crate) fn refusal(&self, block: &[u8]) -> Option<AckKind> {
-        (!selects(&self.selector, block)).then_some(match self.for_leader {
+    pub(crate) fn settle_mismatch(&self, block: &[u8]) -> Option<AckKind> {
+        (!matches_headers(&self.selector, block)).then_some(match self.for_leader {
             Some(_) => AckKind::Nak {
-                delay_ns: NOT_AGAIN_NS,
+                delay_ns: MISMATCH_NAK_DELAY_NS,
             },
             None => AckKind::Ack,
         })
@@ -28,15 +28,15 @@ impl Selection {
 }
 
 /// Whether the selector matches a message with this header block.
-pub(crate) fn selects(selector: &Selector, block: &[u8]) -> bool {
+pub(crate) fn matches_headers(selector: &Selector, block: &[u8]) -> bool {
     let mut headers = stomp::decode(block, b"");
     // Sort for binary search: there can be thousands of headers and of lookups. The sort is stable, so the first of repeated
     // headers wins.
     headers.sort_by(|(one, _), (other, _)| one.cmp(other));
     selector.matches(|name| {
         let found = headers
-            .get(headers.partition_point(|(of, _)| &**of < name))
-            .filter(|(of, _)| *of == name);
+            .get(headers.partition_point(|(key, _)| &**key < name))
+            .filter(|(key, _)| *key == name);
         found.map(|(_, value)| &**value)
     })
 }
@@ -45,6 +45,6 @@ pub(crate) fn selects(selector: &Selector, block: &[u8]) -> bool {
 pub fn selector_of(inbox: &[u8]) -> Option<mainstem_streams::Selector> {
     let selector = Selector::parse(&mainstem_queues::selector_of(inbox)?).ok()?;
     Some(mainstem_streams::Selector::new(move |block| {
-        selects(&selector, block)
+        matches_headers(&selector, block)
     }))
 }

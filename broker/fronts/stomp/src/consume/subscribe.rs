@@ -6,13 +6,15 @@ use std::str::FromStr;
 
 use front_queues::consumers;
 use mainstem_core::Conn;
-use mainstem_queues::{Life, MAX_SELECTOR_BYTES, OFFSET, Offset, StreamFilter, Wish, permissions, topics};
+use mainstem_queues::{
+    Lifetime, MAX_SELECTOR_BYTES, OFFSET, Offset, QueueDeclaration, StreamFilter, permissions, topics,
+};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_stomp::selector::Selector;
 use wire_stomp::{AckMode, Frame, Version};
 
-use crate::connection::dispatch::{self, Step, Then, Turn, done};
+use crate::connection::dispatch::{self, Continuation, FrameStatus, PendingTask, complete_frame};
 use crate::connection::{Connection, WithClient};
 use crate::consume::deliver;
 use crate::consume::encoder::{Id, Live};
@@ -27,9 +29,9 @@ pub(crate) fn subscribe(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
-) -> Result<Turn, Refusal> {
+) -> Result<FrameStatus, Refusal> {
     let text = frame.require("destination")?;
-    let (key, has_id) = key_of(connection, frame)?;
+    let (key, has_id) = subscription_key(connection, frame)?;
     let (is_known, count) = connection
         .with_client(|client| {
             (
@@ -46,26 +48,35 @@ pub(crate) fn subscribe(
             "too many subscriptions (stomp.max_subscriptions)",
         ));
     }
-    let written = frame.headers.get("selector").filter(|text| !text.is_empty());
-    let selector = written.as_deref().map(Selector::parse).transpose()?;
+    let selector_text = frame.headers.get("selector").filter(|text| !text.is_empty());
+    let selector = selector_text.as_deref().map(Selector::parse).transpose()?;
     let select = |for_leader| {
         selector
             .clone()
             .map(|selector| Selection { selector, for_leader })
     };
     let mode = frame.ack_mode()?;
-    let read = |wish, for_leader| read(connection, conn, frame, wish, (&key, has_id), select(for_leader));
+    let read = |declaration, for_leader| {
+        start_reader(
+            connection,
+            conn,
+            frame,
+            declaration,
+            (&key, has_id),
+            select(for_leader),
+        )
+    };
     let bind = |route: Route| {
-        let wish = bound(connection, conn, frame, &key, &route)?;
-        match exchanges::bind(connection, conn, frame, (&wish, &route))? {
-            true => read(wish, None),
+        let declaration = bound_queue(connection, conn, frame, &key, &route)?;
+        match exchanges::bind(connection, conn, frame, (&declaration, &route))? {
+            true => read(declaration, None),
             false => Ok(None),
         }
     };
     let subscribed = match Destination::parse(&text)? {
         Destination::Reply(_) => return Err(Refusal::Destination(text.into(), "does not support SUBSCRIBE")),
         Destination::Topic(name) if needs_binding(connection, conn, frame, &name)? => {
-            bind(topic_route(&name))?.map(Subscribed::Own)
+            bind(topic_route(&name))?.map(Subscribed::Dedicated)
         }
         Destination::Topic(name) => {
             let filters = destination::filters_of(&name)?;
@@ -76,45 +87,52 @@ pub(crate) fn subscribe(
                 return Err(Refusal::Forbidden(text.into()));
             }
             if is_durable(frame) {
-                read(named(frame, &key, &name, filters)?, None)?.map(Subscribed::Own)
+                read(named_queue(frame, &key, &name, filters)?, None)?.map(Subscribed::Dedicated)
             } else {
                 let live = Live {
                     key: &key,
                     has_id,
                     acks: mode != AckMode::Auto,
-                    selects: selector.is_some(),
+                    has_selector: selector.is_some(),
                     ..Live::default()
                 };
                 Some(Subscribed::Live {
-                    ids: listen(connection, conn, &filters, live)?,
+                    ids: subscribe_live(connection, conn, &filters, live)?,
                     selector,
                     takes_acks: live.acks,
                 })
             }
         }
-        Destination::Exchange(route) => bind(route)?.map(Subscribed::Own),
-        Destination::Queue(wish) => {
-            if written
+        Destination::Exchange(route) => bind(route)?.map(Subscribed::Dedicated),
+        Destination::Queue(declaration) => {
+            if selector_text
                 .as_ref()
                 .is_some_and(|text| text.len() > MAX_SELECTOR_BYTES)
             {
-                let why = format!("queue selector exceeds the limit of {MAX_SELECTOR_BYTES} bytes");
-                return Err(Refusal::session(why));
+                let reason = format!("queue selector exceeds the limit of {MAX_SELECTOR_BYTES} bytes");
+                return Err(Refusal::session(reason));
             }
-            let life = Life {
-                owner: exclusive(connection, conn, frame)?,
-                ..queue::life(frame)
+            let life = Lifetime {
+                owner: exclusive_owner(connection, conn, frame)?,
+                ..queue::lifetime(frame)
             };
-            read(Wish { life, ..wish }, written.as_deref().map(Into::into))?.map(Subscribed::Queue)
+            read(
+                QueueDeclaration {
+                    lifetime: life,
+                    ..declaration
+                },
+                selector_text.as_deref().map(Into::into),
+            )?
+            .map(Subscribed::Queue)
         }
     };
     let Some(subscribed) = subscribed else {
-        return Ok(Turn::Again);
+        return Ok(FrameStatus::Retry);
     };
     connection.with_client(|client| client.subscriptions.insert(key, subscribed));
-    let turn = done(connection, conn, frame);
+    let status = complete_frame(connection, conn, frame);
     consumers::pump(connection, conn);
-    Ok(turn)
+    Ok(status)
 }
 
 fn topic_route(name: &str) -> Route {
@@ -134,7 +152,7 @@ fn needs_binding(
     frame: &Frame<'_>,
     name: &str,
 ) -> Result<bool, Refusal> {
-    let has_inner_wildcard = name.rsplit('.').skip(1).any(|level| level == "#");
+    let has_inner_wildcard = name.rsplit('.').skip(1).any(|segment| segment == "#");
     if has_inner_wildcard || is_durable(frame) {
         return Ok(has_inner_wildcard);
     }
@@ -147,64 +165,67 @@ fn needs_binding(
         return Ok(false);
     };
     // NACK and prefetch also need a queue. A client that is not permitted to declare one gets a live subscription instead.
-    let wish = bound(connection, conn, frame, "", &topic_route(name))?;
+    let declaration = bound_queue(connection, conn, frame, "", &topic_route(name))?;
     let is_permitted = connection.with_client(|client| {
-        let who = &client.principal;
-        store.streams.is_enabled(&who.account().name)
-            && store.queues.check_subscription(who, &wish).is_ok()
-            && permissions::declare_queue(who, &wish).is_ok()
+        let principal = &client.principal;
+        store.streams.is_enabled(&principal.account().name)
+            && store.queues.check_subscription(principal, &declaration).is_ok()
+            && permissions::declare_queue(principal, &declaration).is_ok()
     });
-    Ok(is_permitted == Some(true) && name.len() < wire_amqp::MAX_SHORT_BYTES)
+    Ok(is_permitted == Some(true) && name.len() < wire_amqp::MAX_SHORT_STRING_BYTES)
 }
 
 /// Returns the queue declaration for a subscription to an exchange.
-fn bound(
+fn bound_queue(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
     key: &str,
     route: &Route,
-) -> Result<Wish, Refusal> {
-    let mut wish = match is_durable(frame) || frame.headers.get("x-queue-name").is_some() {
-        true => named(
+) -> Result<QueueDeclaration, Refusal> {
+    let mut declaration = match is_durable(frame) || frame.headers.get("x-queue-name").is_some() {
+        true => named_queue(
             frame,
             key,
             &format!("{}/{}", route.exchange, route.key),
             Vec::new(),
         )?,
-        false => exchanges::temporary(connection, conn)?,
+        false => exchanges::temporary_queue(connection, conn)?,
     };
-    wish.life.owner = wish.life.owner.or(exclusive(connection, conn, frame)?);
-    wish.binding = Some((route.exchange.clone(), route.key.clone()));
-    Ok(wish)
+    declaration.lifetime.owner = declaration
+        .lifetime
+        .owner
+        .or(exclusive_owner(connection, conn, frame)?);
+    declaration.binding = Some((route.exchange.clone(), route.key.clone()));
+    Ok(declaration)
 }
 
-fn exclusive(
+fn exclusive_owner(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
 ) -> Result<Option<Box<str>>, Refusal> {
     (flag(frame, "exclusive") == Some(true))
-        .then(|| exchanges::own(connection, conn))
+        .then(|| exchanges::register_owner(connection, conn))
         .transpose()
 }
 
 /// Starts consuming a queue, and returns the reader's number. `None`: a lookup is pending, and the frame must be retried.
-fn read(
+fn start_reader(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
-    wish: Wish,
+    declaration: QueueDeclaration,
     (key, has_id): (&str, bool),
     selection: Option<Selection>,
 ) -> Result<Option<u32>, Refusal> {
     let destination = frame.require("destination")?;
-    let wanted = deliver::Wanted {
+    let options = deliver::SubscribeOptions {
         key: has_id.then(|| key.into()),
         destination: (&*destination).into(),
         mode: frame.ack_mode()?,
-        prefetch: number_of(frame, "prefetch-count", "a number of messages, or 0 for no limit")?,
-        priority: number_of(frame, "x-priority", "a number")?,
+        prefetch: numeric_header(frame, "prefetch-count", "a number of messages, or 0 for no limit")?,
+        priority: numeric_header(frame, "x-priority", "a number")?,
         offset: offset(frame)?,
         filter: StreamFilter {
             values: frame
@@ -218,14 +239,14 @@ fn read(
         },
         selection,
     };
-    let Some(stream) = queue::readable(connection, conn, frame, wish.clone())? else {
+    let Some(stream) = queue::readable(connection, conn, frame, declaration.clone())? else {
         return Ok(None);
     };
     if let Some(store) = connection
         .local
         .front
         .store()
-        .filter(|store| store.queues.is_log(&stream))
+        .filter(|store| store.queues.is_stream_queue(&stream))
     {
         match connection
             .with_client(|client| client.exchanges.is_readable.take())
@@ -240,43 +261,48 @@ fn read(
             }
             None => {
                 let work = async move { Ok(store.queues.is_readable_here(&stream).await) };
-                return exchanges::step(connection, frame, work, |known, found| {
-                    known.is_readable = Some(found)
+                return exchanges::spawn_pending(connection, frame, work, |cache, found| {
+                    cache.is_readable = Some(found)
                 })
                 .map(|()| None);
             }
         }
     }
-    deliver::begin(connection, conn, (wish, stream), wanted).map(Some)
+    deliver::begin(connection, conn, (declaration, stream), options).map(Some)
 }
 
 /// Returns the queue declaration for a subscription that is durable, or shared through `x-queue-name`.
-fn named(frame: &Frame<'_>, key: &str, topic: &str, topics: Vec<Vec<u8>>) -> Result<Wish, Refusal> {
+fn named_queue(
+    frame: &Frame<'_>,
+    key: &str,
+    topic: &str,
+    topics: Vec<Vec<u8>>,
+) -> Result<QueueDeclaration, Refusal> {
     let name = match frame.headers.get("x-queue-name") {
         Some(name) => name.into_owned(),
         None => format!("{key}@{topic}"),
     };
     if name.len() > MAX_QUEUE_BYTES {
-        let why = "combined with the id is too long for a durable subscription name";
-        return Err(Refusal::Destination(topic.into(), why));
+        let reason = "combined with the id is too long for a durable subscription name";
+        return Err(Refusal::Destination(topic.into(), reason));
     }
-    Ok(Wish {
+    Ok(QueueDeclaration {
         name: name.into(),
-        is_made: true,
-        life: Life {
+        create_if_missing: true,
+        lifetime: Lifetime {
             is_transient: !is_durable(frame),
             is_auto_delete: flag(frame, "auto-delete").unwrap_or(!is_durable(frame)),
             owner: None,
         },
         is_implicit: !topics.is_empty() && frame.headers.get("x-queue-name").is_none(),
         topics,
-        ..Wish::default()
+        ..QueueDeclaration::default()
     })
 }
 
 /// Returns the subscription's key, and whether it is an `id` header. STOMP 1.0 may omit `id`, and then the key is the
 /// destination.
-fn key_of(connection: &Connection, frame: &Frame<'_>) -> Result<(Box<str>, bool), Refusal> {
+fn subscription_key(connection: &Connection, frame: &Frame<'_>) -> Result<(Box<str>, bool), Refusal> {
     let version = connection.session.borrow().version;
     match frame.headers.get("id").filter(|id| !id.is_empty()) {
         Some(id) if id.starts_with(TEMPORARY) => {
@@ -303,22 +329,22 @@ fn offset(frame: &Frame<'_>) -> Result<Offset, Refusal> {
     let Some(text) = frame.headers.get(OFFSET) else {
         return Ok(Offset::default());
     };
-    let what = "first, last, next, offset=5, timestamp=1700000000 or an interval such as 7D";
-    Offset::read(text.trim())
-        .ok_or_else(|| Refusal::session(format!("invalid {OFFSET} {text:?}: expected {what}")))
+    let expected = "first, last, next, offset=5, timestamp=1700000000 or an interval such as 7D";
+    Offset::parse(text.trim())
+        .ok_or_else(|| Refusal::session(format!("invalid {OFFSET} {text:?}: expected {expected}")))
 }
 
 /// Parses a numeric header; 0 if it is absent.
-fn number_of<N: FromStr + Default>(frame: &Frame<'_>, name: &str, what: &str) -> Result<N, Refusal> {
+fn numeric_header<N: FromStr + Default>(frame: &Frame<'_>, name: &str, expected: &str) -> Result<N, Refusal> {
     let Some(text) = frame.headers.get(name) else {
         return Ok(N::default());
     };
-    let bad = |_| Refusal::session(format!("invalid {name} {text:?}: expected {what}"));
+    let bad = |_| Refusal::session(format!("invalid {name} {text:?}: expected {expected}"));
     text.trim().parse().map_err(bad)
 }
 
 /// Subscribes to live subjects, and returns the subscriptions' IDs in the core.
-fn listen(
+fn subscribe_live(
     connection: &Connection,
     conn: &Rc<Conn>,
     filters: &[Vec<u8>],
@@ -326,9 +352,9 @@ fn listen(
 ) -> Result<Vec<Vec<u8>>, Refusal> {
     let mut ids = Vec::new();
     for (at, filter) in filters.iter().enumerate() {
-        let is_wild = matches!(filter.split(|&byte| byte == b'.').next(), Some(b"*" | b">"));
+        let starts_with_wildcard = matches!(filter.split(|&byte| byte == b'.').next(), Some(b"*" | b">"));
         let id = Id::Live(Live {
-            is_wild,
+            starts_with_wildcard,
             is_second: at > 0,
             ..live
         });
@@ -362,22 +388,23 @@ pub(crate) fn unsubscribe(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
-) -> Result<Turn, Refusal> {
-    let (key, _) = key_of(connection, frame)?;
+) -> Result<FrameStatus, Refusal> {
+    let (key, _) = subscription_key(connection, frame)?;
     if let Some(paused) = frame
         .headers
         .get("x-paused")
-        .filter(|_| connection.facts.embedded.is_some())
+        .filter(|_| connection.info.embedded.is_some())
     {
         connection.with_client(|client| {
-            if let Some(Subscribed::Queue(number) | Subscribed::Own(number)) = client.subscriptions.get(&*key)
+            if let Some(Subscribed::Queue(number) | Subscribed::Dedicated(number)) =
+                client.subscriptions.get(&*key)
                 && let Some(reader) = client.readers.get_mut(number)
             {
                 reader.is_paused = paused == "true";
             }
         });
         consumers::pump(connection, conn);
-        return Ok(done(connection, conn, frame));
+        return Ok(complete_frame(connection, conn, frame));
     }
     match connection
         .with_client(|client| client.subscriptions.remove(&*key))
@@ -390,49 +417,59 @@ pub(crate) fn unsubscribe(
             }
         }
         Some(Subscribed::Queue(number)) => drop(deliver::end(connection, conn, number)),
-        Some(Subscribed::Own(number)) => {
+        Some(Subscribed::Dedicated(number)) => {
             // As with RabbitMQ, a durable queue is deleted only if the client repeats the header.
-            let is_deleted = |(wish, _): &(Wish, StreamRef)| is_temporary(wish) || is_durable(frame);
+            let is_deleted = |(declaration, _): &(QueueDeclaration, StreamRef)| {
+                is_temporary(declaration) || is_durable(frame)
+            };
             if let Some(queue) = deliver::end(connection, conn, number).filter(is_deleted) {
                 return Ok(delete(connection, frame, queue));
             }
         }
     }
-    Ok(done(connection, conn, frame))
+    Ok(complete_frame(connection, conn, frame))
 }
 
-fn is_temporary(wish: &Wish) -> bool {
-    wish.is_implicit && wish.life.owner.is_some()
+fn is_temporary(declaration: &QueueDeclaration) -> bool {
+    declaration.is_implicit && declaration.lifetime.owner.is_some()
 }
 
 /// Deletes a subscription's queue with its messages, and then sends the receipt.
-fn delete(connection: &Connection, frame: &Frame<'_>, (wish, queue): (Wish, StreamRef)) -> Turn {
+fn delete(
+    connection: &Connection,
+    frame: &Frame<'_>,
+    (declaration, queue): (QueueDeclaration, StreamRef),
+) -> FrameStatus {
     let receipt = frame.receipt().map(Cow::into_owned);
     let principal = connection.with_client(|client| client.principal.clone());
     let (Some(store), Some(principal)) = (connection.local.front.store(), principal) else {
-        return Turn::Done;
+        return FrameStatus::Done;
     };
-    connection.with_client(|client| client.exclusive.remove(&wish.name));
+    connection.with_client(|client| client.exclusive.remove(&declaration.name));
     let deleting = store.runtime.clone().spawn(async move {
-        match is_temporary(&wish) {
+        match is_temporary(&declaration) {
             true => Ok(store.queues.expire(&queue).await?),
-            false => store.queues.delete(&principal, &wish, &queue).await,
+            false => store.queues.delete(&principal, &declaration, &queue).await,
         }
     });
-    connection.session.borrow_mut().step = Some(Step::new(async move {
+    connection.session.borrow_mut().pending_task = Some(PendingTask::new(async move {
         let deleted = deleting.await.unwrap_or(Err(Error::NotAvailable.into()));
-        let then: Then = Box::new(move |connection, conn| match deleted {
+        let continuation: Continuation = Box::new(move |connection, conn| match deleted {
             Ok(()) => {
                 connection.with_client(|client| client.queues.clear());
-                dispatch::receipt(connection, conn, receipt.as_deref());
+                dispatch::send_receipt(connection, conn, receipt.as_deref());
                 Ok(())
             }
             Err(error) => {
-                let why = format!("failed to delete the subscription's queue: {error}");
-                Err(CloseReason::told(Kind::Refused, why, receipt.map(Into::into)))
+                let reason = format!("failed to delete the subscription's queue: {error}");
+                Err(CloseReason::with_error(
+                    Kind::Refused,
+                    reason,
+                    receipt.map(Into::into),
+                ))
             }
         });
-        then
+        continuation
     }));
-    Turn::Done
+    FrameStatus::Done
 }

@@ -18,7 +18,7 @@ struct Awaited {
     bytes: usize,
     receipt: Option<Box<str>>,
     /// Number of outcomes still outstanding.
-    left: usize,
+    remaining: usize,
 }
 
 impl Receipts {
@@ -30,24 +30,24 @@ impl Receipts {
         let awaited = Awaited {
             bytes,
             receipt: receipt.map(Into::into),
-            left: parts,
+            remaining: parts,
         };
         self.awaited.insert(self.last, awaited);
         self.last
     }
 
     /// Adds `parts` to the number of outcomes that the frame awaits.
-    pub(crate) fn also(&mut self, number: u64, parts: usize) {
+    pub(crate) fn expect_more(&mut self, number: u64, parts: usize) {
         if let Some(awaited) = self.awaited.get_mut(&number) {
-            awaited.left += parts;
+            awaited.remaining += parts;
         }
     }
 
     /// Records one outcome. If it was the last, returns `Some` with the frame's receipt ID, if it has one.
-    pub(crate) fn answered(&mut self, number: u64) -> Option<Option<Box<str>>> {
+    pub(crate) fn record_outcome(&mut self, number: u64) -> Option<Option<Box<str>>> {
         let awaited = self.awaited.get_mut(&number)?;
-        awaited.left = awaited.left.saturating_sub(1);
-        if awaited.left > 0 {
+        awaited.remaining = awaited.remaining.saturating_sub(1);
+        if awaited.remaining > 0 {
             return None;
         }
         self.remove(number)
@@ -65,7 +65,7 @@ impl Receipts {
     }
 
     /// Whether the client requested a receipt for the frame.
-    pub(crate) fn is_asked(&self, number: u64) -> bool {
+    pub(crate) fn wants_receipt(&self, number: u64) -> bool {
         self.awaited
             .get(&number)
             .is_some_and(|awaited| awaited.receipt.is_some())
@@ -85,19 +85,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_is_done_with_its_last_answer() {
+    fn frame_completes_with_its_last_outcome() {
         let mut receipts = Receipts::default();
         let (two, none) = (
             receipts.expect(Some("r"), 2, 1),
             receipts.expect(None, 1, MAX_AWAITED_BYTES),
         );
-        assert_eq!(receipts.answered(two), None);
+        assert_eq!(receipts.record_outcome(two), None);
         assert!(receipts.is_full());
-        assert_eq!(receipts.answered(none), Some(None));
+        assert_eq!(receipts.record_outcome(none), Some(None));
         assert!(!receipts.is_full());
         assert!(!receipts.is_empty());
-        assert_eq!(receipts.answered(two), Some(Some("r".into())));
-        assert_eq!(receipts.answered(two), None);
+        assert_eq!(receipts.record_outcome(two), Some(Some("r".into())));
+        assert_eq!(receipts.record_outcome(two), None);
         assert!(receipts.is_empty());
     }
 }

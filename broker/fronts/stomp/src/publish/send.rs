@@ -11,15 +11,15 @@ use mainstem_message::reply::{self, Correlated};
 use mainstem_message::{stomp, with_route};
 use mainstem_queues::topics::{is_reserved, routed_subject};
 use mainstem_queues::{
-    MAX_COPIED_BYTES, MAX_SHORT_BLOCK_BYTES, Ticket, Wish, name_of, permissions, priority_of, record,
-    subject_by_priority, subject_of, subject_of_stream,
+    MAX_COPIED_BYTES, MAX_SHORT_BLOCK_BYTES, QueueDeclaration, Ticket, name_of, permissions, priority_of,
+    record, subject_by_priority, subject_of, subject_of_stream,
 };
 use mainstem_record::Origin;
 use mainstem_routing::{Ack, Routes, Sender};
-use mainstem_streams::{Error, FrontId, Level2, Published, Sharing, StreamRef};
+use mainstem_streams::{Error, Format2, FrontId, Published, Sharing, StreamRef};
 use wire_stomp::Frame;
 
-use crate::connection::dispatch::{Step, Then, Turn, answered, done};
+use crate::connection::dispatch::{Continuation, FrameStatus, PendingTask, complete_frame, on_outcome};
 use crate::connection::{Connection, WithClient};
 use crate::consume::encoder::{Id, Live};
 use crate::error::Refusal;
@@ -32,7 +32,7 @@ const MAX_REPLY_BYTES: usize = 128;
 /// Approximate memory per queue for a message that is stored once for several queues.
 const SHARE_BYTES: usize = 64;
 /// Interval at which a stalled publisher checks whether the stream has capacity again.
-const STALL_CHECK: Duration = Duration::from_millis(1);
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A message's headers and resolved destinations.
 pub(crate) struct Message {
@@ -44,9 +44,9 @@ pub(crate) struct Message {
     exchange: Option<Box<str>>,
     headers: Vec<u8>,
     /// Set if the message goes to several queues and is stored once for all of them.
-    level: Option<Level2>,
+    shared_format: Option<Format2>,
     /// Number of queues that still get their own copy, because they dead-letter the messages that they reject.
-    apart: usize,
+    separate_copies: usize,
 }
 
 impl Message {
@@ -70,10 +70,10 @@ impl Message {
 
     /// Returns the memory that the message uses while in flight.
     pub(crate) fn bytes(&self, payload: &[u8]) -> usize {
-        let (whole, parts) = (self.headers.len() + payload.len(), self.parts().max(1));
-        match self.level {
-            Some(_) => whole * parts.min(1 + self.apart) + parts * SHARE_BYTES,
-            None => whole * parts,
+        let (message_bytes, parts) = (self.headers.len() + payload.len(), self.parts().max(1));
+        match self.shared_format {
+            Some(_) => message_bytes * parts.min(1 + self.separate_copies) + parts * SHARE_BYTES,
+            None => message_bytes * parts,
         }
     }
 }
@@ -83,9 +83,9 @@ pub(crate) fn send(
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
     buffer: Option<&Bytes>,
-) -> Result<Turn, Refusal> {
-    let Some(message) = message(connection, conn, frame)? else {
-        return Ok(Turn::Again);
+) -> Result<FrameStatus, Refusal> {
+    let Some(message) = resolve_message(connection, conn, frame)? else {
+        return Ok(FrameStatus::Retry);
     };
     if let Some(transaction) = frame.headers.get("transaction") {
         transactions::send(
@@ -95,21 +95,21 @@ pub(crate) fn send(
             message,
             frame.body,
         )?;
-        return Ok(done(connection, conn, frame));
+        return Ok(complete_frame(connection, conn, frame));
     }
     let receipt = frame.receipt();
     if message.queues.is_empty() && (receipt.is_none() || message.subject.is_none()) {
         publish(connection, conn, &message, (frame.body, buffer), None)?;
         message.count(connection);
-        return Ok(done(connection, conn, frame));
+        return Ok(complete_frame(connection, conn, frame));
     }
     let bytes = message.bytes(frame.body);
     if message.queues.len() > 1 && bytes > MAX_COPIED_BYTES {
-        let why = format!(
+        let reason = format!(
             "message copies for {} queues exceed the limit of {MAX_COPIED_BYTES} bytes",
             message.queues.len()
         );
-        return Err(Refusal::session(why));
+        return Err(Refusal::session(reason));
     }
     let number =
         connection.with_client(|client| client.receipts.expect(receipt.as_deref(), message.parts(), bytes));
@@ -120,7 +120,7 @@ pub(crate) fn send(
         (frame.body, buffer),
         number.unwrap_or_default(),
     )?;
-    Ok(Turn::Done)
+    Ok(FrameStatus::Done)
 }
 
 pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
@@ -145,8 +145,9 @@ pub(crate) fn authorize(
     };
     let session = connection.session.borrow();
     let forbidden = || Refusal::Forbidden(text.into());
-    let who = &session.client.as_ref().ok_or_else(forbidden)?.principal;
-    who.check_payload(bytes)
+    let principal = &session.client.as_ref().ok_or_else(forbidden)?.principal;
+    principal
+        .check_payload(bytes)
         .map_err(|error| Refusal::session(error.to_string()))?;
     let is_allowed = match &destination {
         // Check with the connection, which also tracks temporary permissions to respond.
@@ -154,50 +155,55 @@ pub(crate) fn authorize(
             !is_reserved(name.as_bytes())
                 && (!conn.restricts_publish() || conn.may_publish(&destination::subject_of(name)))
         }
-        Destination::Queue(wish) => {
-            permissions::publish(who, "", wish.name.as_bytes()).is_ok()
-                || conn.may_publish(subject_of(&wish.name).as_bytes())
+        Destination::Queue(declaration) => {
+            permissions::publish(principal, "", declaration.name.as_bytes()).is_ok()
+                || conn.may_publish(subject_of(&declaration.name).as_bytes())
         }
         Destination::Exchange(route) => {
-            permissions::publish(who, &route.exchange, route.key.as_bytes()).is_ok()
+            permissions::publish(principal, &route.exchange, route.key.as_bytes()).is_ok()
         }
     };
     is_allowed.then_some(destination).ok_or_else(forbidden)
 }
 
 /// Resolves a SEND frame's destinations and headers. `None`: a lookup is pending, and the frame must be retried.
-fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Option<Message>, Refusal> {
+fn resolve_message(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+) -> Result<Option<Message>, Refusal> {
     let text = frame.require("destination")?;
-    let own = message_headers(frame)?;
-    let mut place = None;
+    let user_headers = message_headers(frame)?;
+    let mut exchange_route = None;
     let (queues, subject) = match authorize(connection, conn, &text, frame.body.len())? {
         Destination::Topic(name) | Destination::Reply(name) => {
             (Vec::new(), Some(destination::subject_of(&name)))
         }
-        Destination::Queue(wish) => match queue::find(
+        Destination::Queue(declaration) => match queue::find(
             connection,
             frame,
-            Wish {
-                life: queue::life(frame),
-                ..wish
+            QueueDeclaration {
+                lifetime: queue::lifetime(frame),
+                ..declaration
             },
         )? {
             Some(stream) => (vec![stream], None),
             None => return Ok(None),
         },
         Destination::Exchange(route) => {
-            let Some((streams, reaches_topic)) = exchanges::route(connection, frame, &route, &own)? else {
+            let Some((streams, reaches_topic)) = exchanges::route(connection, frame, &route, &user_headers)?
+            else {
                 return Ok(None);
             };
             let subject = reaches_topic
                 .then(|| routed_subject(route.key.as_bytes()))
                 .flatten();
-            place = Some(route);
+            exchange_route = Some(route);
             (streams, subject)
         }
     };
-    let from_exchange = place.is_some();
-    let exchange = place
+    let from_exchange = exchange_route.is_some();
+    let exchange = exchange_route
         .as_ref()
         .map(|route| Box::from(&*route.exchange))
         .or_else(|| subject.is_none().then(Box::default));
@@ -208,11 +214,11 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
             "invalid expiration {text:?}: expected a number of milliseconds"
         )));
     }
-    let mut headers = encode_headers(connection, conn, frame, own)?;
+    let mut headers = encode_headers(connection, conn, frame, user_headers)?;
     if let Some(correlated) = Correlated::of_destination(&text) {
         headers = correlated.apply(&headers);
     }
-    if let Some(route) = place {
+    if let Some(route) = exchange_route {
         headers = with_route(&headers, &route.exchange, route.key.as_bytes());
     }
     if headers.len() > MAX_SHORT_BLOCK_BYTES
@@ -221,15 +227,23 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
             .local
             .front
             .store()
-            .filter(|store| store.streams.try_level_4().is_none())
+            .filter(|store| store.streams.try_format_4().is_none())
     {
-        let work = async move { Ok(store.streams.level_4().await?.ok_or(Error::HeaderTooLarge)?) };
-        return exchanges::step(connection, frame, work, |_, _| ()).map(|()| None);
+        let work = async move {
+            Ok(store
+                .streams
+                .require_format_4()
+                .await?
+                .ok_or(Error::HeaderTooLarge)?)
+        };
+        return exchanges::spawn_pending(connection, frame, work, |_, _| ()).map(|()| None);
     }
-    let (level, apart) = match (queues.len() > 1).then(|| connection.local.front.store()) {
+    let (shared_format, separate_copies) = match (queues.len() > 1).then(|| connection.local.front.store()) {
         Some(Some(store)) => {
-            let apart = queues.iter().filter(|queue| store.queues.keeps_refused(queue));
-            (store.streams.try_level_2(), apart.count())
+            let separate_copies = queues
+                .iter()
+                .filter(|queue| store.queues.dead_letters_rejected(queue));
+            (store.streams.try_format_2(), separate_copies.count())
         }
         _ => (None, 0),
     };
@@ -239,8 +253,8 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
         from_exchange,
         exchange,
         headers,
-        level,
-        apart,
+        shared_format,
+        separate_copies,
     }))
 }
 
@@ -265,14 +279,14 @@ fn encode_headers(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
-    own: Vec<stomp::Header<'_>>,
+    user_headers: Vec<stomp::Header<'_>>,
 ) -> Result<Vec<u8>, Refusal> {
     let reply_to = frame.headers.get("reply-to").unwrap_or_default();
     let inbox = reply_to
         .strip_prefix(TEMPORARY)
-        .map(|name| temporary(connection, conn, &reply_to, name))
+        .map(|name| subscribe_reply_inbox(connection, conn, &reply_to, name))
         .transpose()?;
-    let headers = own.into_iter().map(|(name, value)| match &inbox {
+    let headers = user_headers.into_iter().map(|(name, value)| match &inbox {
         Some(inbox) if name == "reply-to" => (name, reply::to_destination(inbox).into()),
         _ => (name, value),
     });
@@ -283,8 +297,18 @@ fn encode_headers(
 
 /// Subscribes the connection to the inbox behind a `/temp-queue/` reply address, and returns its subject. The subscription lasts
 /// as long as the connection.
-fn temporary(connection: &Connection, conn: &Rc<Conn>, key: &str, name: &str) -> Result<Vec<u8>, Refusal> {
-    let mut subject = format!("_INBOX.stomp.{:x}.{}.", connection.local.front.start, conn.id()).into_bytes();
+fn subscribe_reply_inbox(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    key: &str,
+    name: &str,
+) -> Result<Vec<u8>, Refusal> {
+    let mut subject = format!(
+        "_INBOX.stomp.{:x}.{}.",
+        connection.local.front.process_id,
+        conn.id()
+    )
+    .into_bytes();
     address::to_token(name.as_bytes(), &mut subject);
     if subject.len() > MAX_REPLY_BYTES {
         return Err(Refusal::Destination(key.into(), "has a name that is too long"));
@@ -294,8 +318,8 @@ fn temporary(connection: &Connection, conn: &Rc<Conn>, key: &str, name: &str) ->
         has_id: true,
         ..Live::default()
     });
-    let most = connection.local.front.config.load().max_subscriptions;
-    if conn.subscription(&id.write()).is_none() && conn.subscription_count() >= 2 * most {
+    let max_subscriptions = connection.local.front.config.load().max_subscriptions;
+    if conn.subscription(&id.write()).is_none() && conn.subscription_count() >= 2 * max_subscriptions {
         return Err(Refusal::session(
             "too many subscriptions (stomp.max_subscriptions)",
         ));
@@ -325,9 +349,9 @@ fn publish(
     let routes = routes(connection);
     if ack.is_some()
         && routes.is_none()
-        && let Some(guest) = &*connection.local.front.state.guest.load()
+        && let Some(client_only) = &*connection.local.front.state.guest.load()
         && let Some(account) = connection.local.front.node.accounts.get(conn.account())
-        && !guest.is_live_only(&account.name)
+        && !client_only.is_live_only(&account.name)
     {
         return Err(Refusal::session(
             "cannot confirm the message: connect to a node that has streams",
@@ -343,7 +367,7 @@ fn publish(
         subject,
         headers: &message.headers,
         payload,
-        id: &connection.facts.message_id(),
+        id: &connection.info.message_id(),
         at_least_once: ack.is_some(),
         from_exchange: message.from_exchange,
         exclude: &message.queues.iter().map(StreamRef::id).collect::<Vec<_>>(),
@@ -380,22 +404,25 @@ pub(crate) fn dispatch(
             front: FrontId::STOMP,
             ticket: &ticket.encode(),
         };
-        let ack = outcomes::is_asked(connection, number).then_some(ack);
+        let ack = outcomes::wants_receipt(connection, number).then_some(ack);
         if !publish(connection, conn, message, payload, ack)? || ack.is_none() {
-            answered(connection, conn, number);
+            on_outcome(connection, conn, number);
         }
     }
     let (store, priority) = (connection.local.front.store(), priority_of(&message.headers));
-    let sharing = message.level.zip(store.as_ref()).map(|(level, store)| {
-        store.share(
-            &mut connection.local.own.batch.borrow_mut(),
-            level,
-            &connection.facts.message_id(),
-        )
-    });
+    let sharing = message
+        .shared_format
+        .zip(store.as_ref())
+        .map(|(shared_format, store)| {
+            store.share(
+                &mut connection.local.state.batch.borrow_mut(),
+                shared_format,
+                &connection.info.message_id(),
+            )
+        });
     message.queues.iter().try_for_each(|queue| {
         let subject = subject_by_priority(store.as_ref().map(|store| &*store.streams), queue, priority);
-        store_in(
+        enqueue(
             connection,
             (queue, subject.as_bytes()),
             (message, payload.0),
@@ -405,7 +432,7 @@ pub(crate) fn dispatch(
     })
 }
 
-fn store_in(
+fn enqueue(
     connection: &Connection,
     (stream, subject): (&StreamRef, &[u8]),
     (message, payload): (&Message, &[u8]),
@@ -413,7 +440,7 @@ fn store_in(
     ticket: Ticket,
 ) -> Result<(), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let id = connection.facts.message_id();
+    let id = connection.info.message_id();
     let mut record = record(
         Some(&store.streams),
         Origin::STOMP,
@@ -422,26 +449,28 @@ fn store_in(
         payload,
     );
     record.conditions.msg_id = &id;
-    if store.queues.keeps_refused(stream) {
+    if store.queues.dead_letters_rejected(stream) {
         let node = Arc::clone(&store.node);
-        let tell =
+        let on_outcomes =
             move |outcomes: &mut dyn Iterator<Item = Published<'_>>| outcomes::published(&node, outcomes);
         let offer = (stream, &record, &ticket.encode()[..]);
-        store.queues.offer(&store.runtime, offer, tell);
+        store
+            .queues
+            .publish_or_dead_letter(&store.runtime, offer, on_outcomes);
         return Ok(());
     }
     let bytes = subject.len() + message.headers.len() + payload.len();
-    let mut batch = connection.local.own.batch.borrow_mut();
+    let mut batch = connection.local.state.batch.borrow_mut();
     let mut publishing = batch.to(stream, 1, bytes).map_err(Refusal::Streams)?;
     publishing.push_shared(sharing, &record, &ticket.encode());
     if stream.is_full() {
         let stream = stream.clone();
-        connection.session.borrow_mut().step = Some(Step::new(async move {
+        connection.session.borrow_mut().pending_task = Some(PendingTask::new(async move {
             while stream.is_full() {
-                tokio::time::sleep(STALL_CHECK).await;
+                tokio::time::sleep(STALL_POLL_INTERVAL).await;
             }
-            let then: Then = Box::new(|_, _| Ok(()));
-            then
+            let continuation: Continuation = Box::new(|_, _| Ok(()));
+            continuation
         }));
     }
     Ok(())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use front_queues::consumers::Readers;
 use mainstem_core::auth::Connected;
-use mainstem_queues::{QueueError, Wish};
+use mainstem_queues::{QueueDeclaration, QueueError};
 use mainstem_routing::Routes;
 use mainstem_streams::StreamRef;
 use wire_stomp::Version;
@@ -21,23 +21,23 @@ pub(crate) struct Client {
     pub(crate) principal: Connected,
     pub(crate) version: Version,
     /// The connection is closed if nothing is received for this long.
-    pub(crate) patience: Option<Duration>,
+    pub(crate) heartbeat_timeout: Option<Duration>,
     /// Interval of the heartbeats sent to the client.
-    pub(crate) beat: Option<Duration>,
+    pub(crate) heartbeat_interval: Option<Duration>,
     /// Keyed by subscription ID or, for STOMP 1.0 subscriptions without one, by destination.
     pub(crate) subscriptions: HashMap<Box<str>, Subscribed, foldhash::fast::RandomState>,
     /// Readers of queue subscriptions, keyed by reader number.
     pub(crate) readers: Readers<Reader>,
     /// Cache of queue lookups.
-    pub(crate) queues: HashMap<Wish, Result<StreamRef, QueueError>, foldhash::fast::RandomState>,
-    pub(crate) exchanges: exchanges::Known,
+    pub(crate) queues: HashMap<QueueDeclaration, Result<StreamRef, QueueError>, foldhash::fast::RandomState>,
+    pub(crate) exchanges: exchanges::ExchangeCache,
     /// Names of the exclusive queues, which are deleted when the connection closes.
     pub(crate) exclusive: HashSet<Box<str>>,
     pub(crate) routes: Option<Arc<Routes>>,
     pub(crate) receipts: Receipts,
     pub(crate) transactions: Transactions,
     /// Set after DISCONNECT, with its receipt ID if it has one.
-    pub(crate) leaves: Option<Option<Box<str>>>,
+    pub(crate) pending_disconnect: Option<Option<Box<str>>>,
 }
 
 /// The implementation behind a STOMP subscription.
@@ -50,7 +50,7 @@ pub(crate) enum Subscribed {
     /// A subscription to a named queue, with its reader's number.
     Queue(u32),
     /// A subscription to a topic or exchange through a dedicated queue, with its reader's number.
-    Own(u32),
+    Dedicated(u32),
 }
 
 impl Client {
@@ -58,22 +58,22 @@ impl Client {
         Self {
             principal,
             version,
-            patience: None,
-            beat: None,
+            heartbeat_timeout: None,
+            heartbeat_interval: None,
             subscriptions: HashMap::default(),
             readers: Readers::default(),
             queues: HashMap::default(),
-            exchanges: exchanges::Known::default(),
+            exchanges: exchanges::ExchangeCache::default(),
             routes: None,
             exclusive: HashSet::new(),
             receipts: Receipts::default(),
             transactions: Transactions::default(),
-            leaves: None,
+            pending_disconnect: None,
         }
     }
 
     /// Whether frame processing must pause.
     pub(crate) fn is_busy(&self) -> bool {
-        self.receipts.is_full() || self.leaves.is_some()
+        self.receipts.is_full() || self.pending_disconnect.is_some()
     }
 }

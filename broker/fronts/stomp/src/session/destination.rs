@@ -3,7 +3,7 @@
 use std::fmt;
 
 use front_common::address;
-use mainstem_queues::Wish;
+use mainstem_queues::QueueDeclaration;
 
 use crate::error::Refusal;
 
@@ -18,7 +18,7 @@ pub(crate) const MAX_QUEUE_BYTES: usize = 200;
 pub(crate) enum Destination {
     /// A live subject. In a SUBSCRIBE, the name may contain wildcards.
     Topic(Box<str>),
-    Queue(Wish),
+    Queue(QueueDeclaration),
     Exchange(Route),
     /// A live subject that was received as a reply address.
     Reply(Box<str>),
@@ -47,7 +47,7 @@ impl fmt::Display for Route {
 impl Destination {
     pub(crate) fn parse(text: &str) -> Result<Self, Refusal> {
         let unknown = || Refusal::UnknownDestination(text.into());
-        let bad = |why| Err(Refusal::Destination(text.into(), why));
+        let bad = |reason| Err(Refusal::Destination(text.into(), reason));
         let (kind, name) = [
             "/topic/",
             "/queue/",
@@ -69,17 +69,17 @@ impl Destination {
                 if name.len() > MAX_QUEUE_BYTES {
                     return bad("has a name longer than 200 bytes");
                 }
-                Ok(Self::Queue(Wish {
-                    is_made: kind == "/queue/" && !name.starts_with("amq."),
+                Ok(Self::Queue(QueueDeclaration {
+                    create_if_missing: kind == "/queue/" && !name.starts_with("amq."),
                     name: name.into(),
-                    ..Wish::default()
+                    ..QueueDeclaration::default()
                 }))
             }
             "/exchange/" => match name.split_once('/').unwrap_or((name, "")) {
                 ("", _) => bad("has no name"),
                 ("amq.topic", "") => bad("has no routing key"),
                 ("amq.topic", key) => Ok(Self::Topic(key.into())),
-                (_, key) if key.len() > wire_amqp::MAX_SHORT_BYTES => {
+                (_, key) if key.len() > wire_amqp::MAX_SHORT_STRING_BYTES => {
                     bad("has a routing key longer than 255 bytes")
                 }
                 (exchange, key) => Ok(Self::Exchange(Route {
@@ -102,7 +102,7 @@ pub(crate) fn subject_of(name: &str) -> Vec<u8> {
 }
 
 /// Converts a live subject to a `/topic/` destination.
-pub(crate) fn of_subject(subject: &[u8]) -> String {
+pub(crate) fn from_subject(subject: &[u8]) -> String {
     let mut name = TOPIC.as_bytes().to_vec();
     address::subject_to_dotted(subject, &mut name);
     match String::from_utf8(name) {
@@ -130,8 +130,8 @@ pub(crate) fn filters_of(name: &str) -> Result<Vec<Vec<u8>>, Refusal> {
                 return Ok(has_parent.then_some(before).into_iter().chain([filter]).collect());
             }
             ">" | "#" => {
-                let why = "may have # or > only as its last segment";
-                return Err(Refusal::Destination(name.into(), why));
+                let reason = "may have # or > only as its last segment";
+                return Err(Refusal::Destination(name.into(), reason));
             }
             level => address::dotted_to_subject(level.as_bytes(), &mut filter),
         }
@@ -146,11 +146,11 @@ mod tests {
     #[test]
     fn destinations() {
         let topic = |name: &str| Ok(Destination::Topic(name.into()));
-        let queue = |name: &str, is_made| {
-            Ok(Destination::Queue(Wish {
+        let queue = |name: &str, creates| {
+            Ok(Destination::Queue(QueueDeclaration {
                 name: name.into(),
-                is_made,
-                ..Wish::default()
+                create_if_missing: creates,
+                ..QueueDeclaration::default()
             }))
         };
         assert_eq!(Destination::parse("/topic/a.b"), topic("a.b"));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn routes_come_back() {
+    fn exchange_routes_round_trip() {
         for (text, exchange, key) in [
             ("/exchange/x", "x", ""),
             ("/exchange/x%2Fy/a.b%2Fc", "x/y", "a.b/c"),
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn subjects_as_destinations() {
-        assert_eq!(of_subject(b"a%20b.c"), "/topic/a b.c");
+        assert_eq!(from_subject(b"a%20b.c"), "/topic/a b.c");
         assert_eq!(
             Destination::parse(&mainstem_message::reply::to_destination(b"_INBOX.x")),
             Ok(Destination::Reply("_INBOX.x".into()))

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use mainstem_core::Conn;
 use mainstem_exchanges::{Message, Refusal as Refused, Topology};
 use mainstem_message::stomp::Header;
-use mainstem_queues::{Backend, DELAY, Life, QueueError, Wish, owner_subject, stream_of};
+use mainstem_queues::{Backend, DELAY, Lifetime, QueueDeclaration, QueueError, owner_subject, stream_of};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
-use wire_amqp::{MAX_SHORT_BYTES, Properties, Table, Value};
+use wire_amqp::{MAX_SHORT_STRING_BYTES, Properties, Table, Value};
 use wire_stomp::Frame;
 
-use crate::connection::dispatch::{Step, Then};
+use crate::connection::dispatch::{Continuation, PendingTask};
 use crate::connection::{Connection, WithClient};
 use crate::consume::encoder::Id;
 use crate::error::{CloseReason, Kind, Refusal};
@@ -23,7 +23,7 @@ use crate::session::queue;
 
 /// A client's cached topology, and the results of lookups for the frame that is being retried.
 #[derive(Default)]
-pub(crate) struct Known {
+pub(crate) struct ExchangeCache {
     topology: Option<Arc<Topology>>,
     /// Set when the pending frame's preparation is done: a metadata refresh or format activation for SEND, or the binding for
     /// SUBSCRIBE.
@@ -40,18 +40,20 @@ pub(crate) fn route(
     route: &Route,
     headers: &[Header<'_>],
 ) -> Result<Option<(Vec<StreamRef>, bool)>, Refusal> {
-    let (store, account) = parts(connection)?;
+    let (store, account) = store_and_account(connection)?;
     let Some(topology) = topology(connection, frame, &route.exchange)? else {
         return Ok(None);
     };
-    let refuse = |why| Err(Refusal::Destination(route.to_string(), why));
+    let refuse = |reason| Err(Refusal::Destination(route.to_string(), reason));
     if topology.is_internal(&route.exchange) {
         return refuse("refers to an internal exchange");
     }
-    if topology.delays(&route.exchange) && headers.iter().any(|(name, _)| name == DELAY) {
+    if topology.is_delayed(&route.exchange) && headers.iter().any(|(name, _)| name == DELAY) {
         return refuse("supports x-delay only from AMQP clients");
     }
-    let fields = headers.iter().filter(|(name, _)| name.len() <= MAX_SHORT_BYTES);
+    let fields = headers
+        .iter()
+        .filter(|(name, _)| name.len() <= MAX_SHORT_STRING_BYTES);
     let fields = fields.map(|(name, value)| (&**name, Value::Text(value.as_bytes())));
     let mut table = Vec::new();
     let message = Message {
@@ -61,11 +63,11 @@ pub(crate) fn route(
             ..Properties::default()
         },
     };
-    let (mut queues, mut lacks_some) = (Vec::new(), false);
+    let (mut queues, mut has_missing_queue) = (Vec::new(), false);
     let reaches_topic = topology.route(&route.exchange, &message, |name| {
         match store.streams.find(&account, &stream_of(name)) {
             Ok(stream) => queues.push(stream),
-            Err(_) => lacks_some = true,
+            Err(_) => has_missing_queue = true,
         }
     });
     let reaches_topic = match reaches_topic {
@@ -73,27 +75,27 @@ pub(crate) fn route(
         routed => routed?,
     };
     // Another node may have just created the missing queue.
-    let looks_up = lacks_some && store.streams.is_clustered();
+    let needs_refresh = has_missing_queue && store.streams.is_clustered();
     // Storing a message once for several queues requires format 2, which is activated on first use.
-    let steps_up = queues.len() > 1 && store.streams.try_level_2().is_none();
-    if !take_prepared(connection) && (looks_up || steps_up) {
+    let needs_format_2 = queues.len() > 1 && store.streams.try_format_2().is_none();
+    if !take_prepared(connection) && (needs_refresh || needs_format_2) {
         let work = async move {
-            if looks_up {
+            if needs_refresh {
                 store.streams.refresh().await?;
             }
-            if steps_up {
-                store.streams.level_2().await?;
+            if needs_format_2 {
+                store.streams.require_format_2().await?;
             }
             Ok(())
         };
-        step(connection, frame, work, |known, ()| known.is_prepared = true)?;
+        spawn_pending(connection, frame, work, |cache, ()| cache.is_prepared = true)?;
         return Ok(None);
     }
     Ok(Some((queues, reaches_topic)))
 }
 
 /// Announces the connection as an owner of exclusive queues.
-pub(crate) fn own(connection: &Connection, conn: &Rc<Conn>) -> Result<Box<str>, Refusal> {
+pub(crate) fn register_owner(connection: &Connection, conn: &Rc<Conn>) -> Result<Box<str>, Refusal> {
     let (owner, id) = (connection.local.front.owner(conn), Id::Owner.write());
     if conn.subscription(&id).is_none() {
         // Subscribe before the queue is created, so that it is never mistaken for an orphan.
@@ -110,19 +112,19 @@ pub(crate) fn own(connection: &Connection, conn: &Rc<Conn>) -> Result<Box<str>, 
 }
 
 /// Returns the declaration of a subscription's queue that is deleted when the connection closes.
-pub(crate) fn temporary(connection: &Connection, conn: &Rc<Conn>) -> Result<Wish, Refusal> {
-    let owner = own(connection, conn)?;
+pub(crate) fn temporary_queue(connection: &Connection, conn: &Rc<Conn>) -> Result<QueueDeclaration, Refusal> {
+    let owner = register_owner(connection, conn)?;
     let number = connection.with_client(|client| client.readers.last_number());
-    Ok(Wish {
+    Ok(QueueDeclaration {
         name: format!("stomp-subscription-{owner}.{}", number.unwrap_or_default()).into(),
-        is_made: true,
+        create_if_missing: true,
         is_implicit: true,
-        life: Life {
+        lifetime: Lifetime {
             is_transient: true,
             is_auto_delete: false,
             owner: Some(owner),
         },
-        ..Wish::default()
+        ..QueueDeclaration::default()
     })
 }
 
@@ -131,24 +133,24 @@ pub(crate) fn bind(
     connection: &Connection,
     conn: &Conn,
     frame: &Frame<'_>,
-    (wish, route): (&Wish, &Route),
+    (declaration, route): (&QueueDeclaration, &Route),
 ) -> Result<bool, Refusal> {
-    queue::check_subscription(connection, frame, wish)?;
+    queue::check_subscription(connection, frame, declaration)?;
     if topology(connection, frame, &route.exchange)?.is_none() {
         return Ok(false);
     }
-    if queue::readable(connection, conn, frame, wish.clone())?.is_none() {
+    if queue::readable(connection, conn, frame, declaration.clone())?.is_none() {
         return Ok(false);
     }
     if take_prepared(connection) {
         return Ok(true);
     }
-    let ((store, _), wish) = (parts(connection)?, wish.clone());
+    let ((store, _), declaration) = (store_and_account(connection)?, declaration.clone());
     let principal = connection
         .with_client(|client| client.principal.clone())
         .ok_or_else(Refusal::no_queues)?;
-    let work = async move { store.queues.bind_subscription(&principal, &wish).await };
-    step(connection, frame, work, |known, ()| known.is_prepared = true)?;
+    let work = async move { store.queues.bind_subscription(&principal, &declaration).await };
+    spawn_pending(connection, frame, work, |cache, ()| cache.is_prepared = true)?;
     Ok(false)
 }
 
@@ -159,23 +161,23 @@ fn topology(
     frame: &Frame<'_>,
     exchange: &str,
 ) -> Result<Option<Arc<Topology>>, Refusal> {
-    let known = connection.with_client(|client| client.exchanges.topology.clone());
-    if let Some(topology) = known.flatten() {
+    let cache = connection.with_client(|client| client.exchanges.topology.clone());
+    if let Some(topology) = cache.flatten() {
         match topology.exchange(exchange) {
             Ok(_) => return Ok(Some(topology)),
             Err(Refused::Stale) => {}
             Err(refused) => return Err(refused.into()),
         }
     }
-    let (store, account) = parts(connection)?;
+    let (store, account) = store_and_account(connection)?;
     let work = async move { store.queues.topology(&account).await };
-    step(connection, frame, work, |known, topology| {
-        known.topology = Some(topology)
+    spawn_pending(connection, frame, work, |cache, topology| {
+        cache.topology = Some(topology)
     })?;
     Ok(None)
 }
 
-fn parts(connection: &Connection) -> Result<(Arc<Backend>, Box<str>), Refusal> {
+fn store_and_account(connection: &Connection) -> Result<(Arc<Backend>, Box<str>), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let account = connection.with_client(|client| client.principal.account().name.as_str().into());
     Ok((store, account.unwrap_or_default()))
@@ -188,24 +190,24 @@ fn take_prepared(connection: &Connection) -> bool {
 
 /// Runs `work` on the streams runtime, passes its result to `on_done`, and then resumes frame processing. An error closes the
 /// connection.
-pub(crate) fn step<T: Send + 'static>(
+pub(crate) fn spawn_pending<T: Send + 'static>(
     connection: &Connection,
     frame: &Frame<'_>,
     work: impl Future<Output = Result<T, QueueError>> + Send + 'static,
-    note: impl FnOnce(&mut Known, T) + 'static,
+    on_done: impl FnOnce(&mut ExchangeCache, T) + 'static,
 ) -> Result<(), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let (doing, receipt) = (store.runtime.spawn(work), frame.receipt());
+    let (task, receipt) = (store.runtime.spawn(work), frame.receipt());
     let receipt = receipt.map(|receipt| (&*receipt).into());
-    connection.session.borrow_mut().step = Some(Step::new(async move {
-        let done = doing.await.unwrap_or(Err(Error::NotAvailable.into()));
-        let then: Then = Box::new(move |connection, _| {
-            let done =
-                done.map_err(|refused| CloseReason::told(Kind::Refused, refused.to_string(), receipt))?;
-            connection.with_client(|client| note(&mut client.exchanges, done));
+    connection.session.borrow_mut().pending_task = Some(PendingTask::new(async move {
+        let result = task.await.unwrap_or(Err(Error::NotAvailable.into()));
+        let continuation: Continuation = Box::new(move |connection, _| {
+            let result = result
+                .map_err(|refused| CloseReason::with_error(Kind::Refused, refused.to_string(), receipt))?;
+            connection.with_client(|client| on_done(&mut client.exchanges, result));
             Ok(())
         });
-        then
+        continuation
     }));
     Ok(())
 }

@@ -7,36 +7,36 @@ use front_queues::consumers;
 use mainstem_core::Conn;
 use wire_stomp::Frame;
 
-use crate::connection::dispatch::{Turn, done};
+use crate::connection::dispatch::{FrameStatus, complete_frame};
 use crate::connection::{Connection, WithClient};
-use crate::consume::acks::{self, Answer};
+use crate::consume::acks::{self, Acknowledgement};
 use crate::error::Refusal;
 use crate::publish::send::{self, Message};
 
 /// Maximum number of open transactions per connection.
 const MAX_OPEN: usize = 256;
 /// Approximate memory of one operation, excluding its message.
-const ACT_BYTES: usize = 128;
+const OPERATION_BYTES: usize = 128;
 
 #[derive(Default)]
 pub(crate) struct Transactions {
-    open: HashMap<Box<str>, Vec<Act>, foldhash::fast::RandomState>,
+    open: HashMap<Box<str>, Vec<Operation>, foldhash::fast::RandomState>,
     pub(crate) bytes: usize,
 }
 
-enum Act {
+enum Operation {
     /// With its payload and its `destination` header.
     Send(Message, Vec<u8>, Box<str>),
-    Answer(Answer),
+    Acknowledge(Acknowledgement),
 }
 
-impl Act {
+impl Operation {
     fn bytes(&self) -> usize {
         match self {
             Self::Send(message, payload, destination) => {
-                ACT_BYTES + destination.len() + message.bytes(payload)
+                OPERATION_BYTES + destination.len() + message.bytes(payload)
             }
-            Self::Answer(_) => ACT_BYTES,
+            Self::Acknowledge(_) => OPERATION_BYTES,
         }
     }
 
@@ -44,7 +44,7 @@ impl Act {
     fn parts(&self) -> usize {
         match self {
             Self::Send(message, ..) => message.parts(),
-            Self::Answer(_) => 1,
+            Self::Acknowledge(_) => 1,
         }
     }
 }
@@ -53,7 +53,11 @@ fn unknown(name: &str) -> Refusal {
     Refusal::session(format!("transaction {name:?} not found"))
 }
 
-pub(crate) fn begin(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Turn, Refusal> {
+pub(crate) fn begin(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+) -> Result<FrameStatus, Refusal> {
     let name = frame.require("transaction")?;
     let refused = connection.with_client(|client| {
         let open = &mut client.transactions.open;
@@ -65,7 +69,7 @@ pub(crate) fn begin(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>)
     });
     refused
         .flatten()
-        .map_or_else(|| Ok(done(connection, conn, frame)), Err)
+        .map_or_else(|| Ok(complete_frame(connection, conn, frame)), Err)
 }
 
 /// Buffers a SEND in transaction `name`.
@@ -79,25 +83,25 @@ pub(crate) fn send(
     add(
         connection,
         name,
-        Act::Send(message, payload.to_vec(), destination.into()),
+        Operation::Send(message, payload.to_vec(), destination.into()),
     )
 }
 
 /// Buffers an ACK or NACK in transaction `name`.
-pub(crate) fn answer(connection: &Connection, name: &str, answer: Answer) -> Result<(), Refusal> {
-    add(connection, name, Act::Answer(answer))
+pub(crate) fn acknowledge(connection: &Connection, name: &str, ack: Acknowledgement) -> Result<(), Refusal> {
+    add(connection, name, Operation::Acknowledge(ack))
 }
 
-fn add(connection: &Connection, name: &str, act: Act) -> Result<(), Refusal> {
-    let most = connection.local.front.config.load().max_transaction_bytes;
+fn add(connection: &Connection, name: &str, operation: Operation) -> Result<(), Refusal> {
+    let max_bytes = connection.local.front.config.load().max_transaction_bytes;
     let added = connection.with_client(|client| {
         let transactions = &mut client.transactions;
-        let acts = transactions.open.get_mut(name).ok_or_else(|| unknown(name))?;
-        transactions.bytes += act.bytes();
-        acts.push(act);
-        match transactions.bytes > most {
+        let operations = transactions.open.get_mut(name).ok_or_else(|| unknown(name))?;
+        transactions.bytes += operation.bytes();
+        operations.push(operation);
+        match transactions.bytes > max_bytes {
             true => Err(Refusal::session(format!(
-                "open transactions exceed the size limit (stomp.max_transaction is {most} bytes)"
+                "open transactions exceed the size limit (stomp.max_transaction is {max_bytes} bytes)"
             ))),
             false => Ok(()),
         }
@@ -105,50 +109,60 @@ fn add(connection: &Connection, name: &str, act: Act) -> Result<(), Refusal> {
     added.unwrap_or(Ok(()))
 }
 
-fn take(connection: &Connection, name: &str) -> Result<Vec<Act>, Refusal> {
-    let acts = connection.with_client(|client| {
-        let acts = client.transactions.open.remove(name)?;
-        client.transactions.bytes -= acts.iter().map(Act::bytes).sum::<usize>();
-        Some(acts)
+fn take(connection: &Connection, name: &str) -> Result<Vec<Operation>, Refusal> {
+    let operations = connection.with_client(|client| {
+        let operations = client.transactions.open.remove(name)?;
+        client.transactions.bytes -= operations.iter().map(Operation::bytes).sum::<usize>();
+        Some(operations)
     });
-    acts.flatten().ok_or_else(|| unknown(name))
+    operations.flatten().ok_or_else(|| unknown(name))
 }
 
 /// Executes the transaction's operations. The receipt is sent once all of them are stored.
-pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Turn, Refusal> {
-    let acts = take(connection, &frame.require("transaction")?)?;
+pub(crate) fn commit(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+) -> Result<FrameStatus, Refusal> {
+    let operations = take(connection, &frame.require("transaction")?)?;
     // The configuration may have been reloaded since the sends.
-    for act in &acts {
-        if let Act::Send(_, payload, destination) = act {
+    for operation in &operations {
+        if let Operation::Send(_, payload, destination) = operation {
             send::authorize(connection, conn, destination, payload.len())?;
         }
     }
-    let parts = acts.iter().map(Act::parts).sum();
+    let parts = operations.iter().map(Operation::parts).sum();
     if parts == 0 {
-        acts.into_iter()
-            .try_for_each(|act| run(connection, conn, act, 0))?;
-        return Ok(done(connection, conn, frame));
+        operations
+            .into_iter()
+            .try_for_each(|operation| run(connection, conn, operation, 0))?;
+        return Ok(complete_frame(connection, conn, frame));
     }
-    let bytes = acts.iter().map(Act::bytes).sum();
+    let bytes = operations.iter().map(Operation::bytes).sum();
     let receipt = frame.receipt();
     let number = connection.with_client(|client| client.receipts.expect(receipt.as_deref(), parts, bytes));
     let number = number.unwrap_or_default();
-    acts.into_iter()
-        .try_for_each(|act| run(connection, conn, act, number))?;
+    operations
+        .into_iter()
+        .try_for_each(|operation| run(connection, conn, operation, number))?;
     consumers::pump(connection, conn);
-    Ok(Turn::Done)
+    Ok(FrameStatus::Done)
 }
 
-fn run(connection: &Connection, conn: &Rc<Conn>, act: Act, number: u64) -> Result<(), Refusal> {
-    match act {
-        Act::Answer(answer) => acks::apply(connection, conn, answer, Some(number)),
-        Act::Send(message, payload, _) => {
+fn run(connection: &Connection, conn: &Rc<Conn>, operation: Operation, number: u64) -> Result<(), Refusal> {
+    match operation {
+        Operation::Acknowledge(ack) => acks::apply(connection, conn, ack, Some(number)),
+        Operation::Send(message, payload, _) => {
             send::dispatch(connection, conn, &message, (&payload, None), number)
         }
     }
 }
 
-pub(crate) fn abort(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Turn, Refusal> {
+pub(crate) fn abort(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+) -> Result<FrameStatus, Refusal> {
     take(connection, &frame.require("transaction")?)?;
-    Ok(done(connection, conn, frame))
+    Ok(complete_frame(connection, conn, frame))
 }

@@ -106,7 +106,7 @@ fn text_binary_and_fragments_are_payload() {
 }
 
 #[test]
-fn what_breaks_the_rules_ends_the_connection_with_nats_servers_words() {
+fn protocol_violations_close_with_nats_server_reasons() {
     let begun = frame(opcode::BINARY, b"x");
     let cases: Vec<(Vec<u8>, &str)> = vec![
         (
@@ -181,7 +181,7 @@ fn what_breaks_the_rules_ends_the_connection_with_nats_servers_words() {
 }
 
 #[test]
-fn deflated_frames_keep_their_rules() {
+fn rsv1_is_rejected_on_control_and_continuation_frames() {
     let control = decode(deflating(), &[&frame(FIN | RSV1 | opcode::PING, b"")]);
     assert_eq!(
         control.error.unwrap().reason,
@@ -199,10 +199,10 @@ fn deflated_frames_keep_their_rules() {
 }
 
 #[test]
-fn a_close_frame_is_answered_with_its_own_words() {
-    let said = [&1000u16.to_be_bytes()[..], b"bye"].concat();
+fn close_frame_is_echoed() {
+    let close_payload = [&1000u16.to_be_bytes()[..], b"bye"].concat();
     let raw = [
-        frame(FIN | opcode::CLOSE, &said),
+        frame(FIN | opcode::CLOSE, &close_payload),
         frame(FIN | opcode::BINARY, b"late"),
     ]
     .concat();
@@ -241,7 +241,7 @@ fn only_one_close_frame_is_sent_and_nothing_after_it() {
 }
 
 #[test]
-fn unmasked_frames_pass_where_they_were_agreed_on() {
+fn unmasked_frames_are_accepted_if_negotiated() {
     let options = WsOptions {
         allow_unmasked: true,
         ..WsOptions::default()
@@ -286,9 +286,12 @@ fn browsers_get_small_frames() {
         browser: true,
         ..WsOptions::default()
     };
-    let whole = FIN | opcode::BINARY;
-    assert_eq!(firsts(WsOptions::default()), [(whole, 9000)]);
-    assert_eq!(firsts(browser), [(whole, 4096), (whole, 4096), (whole, 808)]);
+    let final_binary = FIN | opcode::BINARY;
+    assert_eq!(firsts(WsOptions::default()), [(final_binary, 9000)]);
+    assert_eq!(
+        firsts(browser),
+        [(final_binary, 4096), (final_binary, 4096), (final_binary, 808)]
+    );
     let fragments = firsts(WsOptions {
         deflate: true,
         ..browser
@@ -304,14 +307,14 @@ fn browsers_get_small_frames() {
     );
     let safari = firsts(WsOptions {
         deflate: true,
-        whole_deflated: true,
+        unfragmented_deflate: true,
         ..browser
     });
     assert_eq!(safari.len(), 1);
 }
 
 #[test]
-fn corrupt_and_cut_off_deflate_is_refused() {
+fn corrupt_and_truncated_deflate_is_refused() {
     let corrupt = decode(
         deflating(),
         &[&frame(FIN | RSV1 | opcode::BINARY, &[0x07, 0xff, 0xff])],
@@ -327,7 +330,7 @@ fn corrupt_and_cut_off_deflate_is_refused() {
 }
 
 #[test]
-fn bytes_behind_the_final_deflate_block_are_ignored() {
+fn bytes_after_the_final_deflate_block_are_ignored() {
     let mut state = flate2::Compress::new(flate2::Compression::fast(), false);
     let mut packed = Vec::with_capacity(100);
     state
@@ -370,7 +373,7 @@ fn server_frames(mut wire: &[u8]) -> Vec<(u8, &[u8])> {
     let mut frames = Vec::new();
     while !wire.is_empty() {
         let header = frame::header_bytes(wire[1]);
-        let extent = frame::extent(&wire[..header]);
+        let extent = frame::length_and_mask(&wire[..header]);
         assert_eq!(extent.mask, None);
         let end = header + extent.payload_bytes as usize;
         frames.push((wire[0], &wire[header..end]));

@@ -35,7 +35,7 @@ proptest! {
     fn what_a_server_encodes_a_client_decodes(
         message in payload(), deflate: bool, browser: bool, whole_deflated: bool,
     ) {
-        let options = WsOptions { deflate, browser, whole_deflated, ..WsOptions::default() };
+        let options = WsOptions { deflate, browser, unfragmented_deflate: whole_deflated, ..WsOptions::default() };
         let mut wire = Vec::new();
         WebSocket::new(options).encode(&message, &mut wire);
         let outcome = decode(options, &[&as_client(&wire)]);

@@ -9,7 +9,7 @@ use crate::args::Client;
 
 /// Whose queues and exchanges.
 #[derive(Clone, Debug, Args)]
-pub struct Reach {
+pub struct AccountArgs {
     #[command(flatten)]
     pub client: Client,
     /// Account (AMQP virtual host). System account users may select any account, other users only their own
@@ -21,7 +21,7 @@ pub struct Reach {
 #[derive(Clone, Debug, Args)]
 pub struct Queue {
     #[command(flatten)]
-    pub reach: Reach,
+    pub target: AccountArgs,
     #[command(subcommand)]
     pub verb: QueueVerb,
 }
@@ -90,7 +90,7 @@ pub enum QueueVerb {
 #[derive(Clone, Debug, Args)]
 pub struct Exchange {
     #[command(flatten)]
-    pub reach: Reach,
+    pub target: AccountArgs,
     #[command(subcommand)]
     pub verb: ExchangeVerb,
 }
@@ -155,7 +155,7 @@ pub struct Binding {
 #[derive(Clone, Debug, Args)]
 pub struct Policy {
     #[command(flatten)]
-    pub reach: Reach,
+    pub target: AccountArgs,
     #[command(subcommand)]
     pub verb: PolicyVerb,
 }
@@ -187,7 +187,7 @@ pub enum PolicyVerb {
 #[derive(Clone, Debug, Args)]
 pub struct Definitions {
     #[command(flatten)]
-    pub reach: Reach,
+    pub target: AccountArgs,
     #[command(subcommand)]
     pub verb: DefinitionsVerb,
 }
@@ -221,14 +221,14 @@ fn header(text: &str) -> Result<(String, String), String> {
 /// Parses `NAME=VALUE`. Integers, `true` and `false` keep their JSON types; any other value is a string.
 fn argument(text: &str) -> Result<(String, Value), String> {
     let (name, value) = pair(text)?;
-    let read = match value.parse::<i64>() {
+    let parsed = match value.parse::<i64>() {
         Ok(number) => Value::from(number),
         Err(_) => match value {
             "true" | "false" => Value::from(value == "true"),
             text => Value::from(text),
         },
     };
-    Ok((name.to_owned(), read))
+    Ok((name.to_owned(), parsed))
 }
 
 #[cfg(test)]

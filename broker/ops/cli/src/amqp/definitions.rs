@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::args::{Definitions, DefinitionsVerb};
 use crate::import::rabbitmq::{self, DEFAULT_VHOST, items, vhost_of};
-use crate::{Server, tame};
+use crate::{Server, escape};
 
 /// Each kind of definition with the request that creates it, in import order.
 const KINDS: [(&str, &str); 4] = [
@@ -24,7 +24,7 @@ const KINDS: [(&str, &str); 4] = [
 
 impl Server {
     pub(crate) async fn definitions(&self, command: Definitions) -> Result<()> {
-        let account = command.reach.account.as_deref();
+        let account = command.target.account.as_deref();
         match command.verb {
             DefinitionsVerb::Import { file, vhost } => {
                 let text = read(file.as_deref())?;
@@ -34,7 +34,7 @@ impl Server {
             }
             DefinitionsVerb::Export { file } => {
                 let all = self.export(account).await?;
-                let text = tame::json(&serde_json::to_string_pretty(&all)?) + "\n";
+                let text = escape::json(&serde_json::to_string_pretty(&all)?) + "\n";
                 match file {
                     Some(path) => {
                         fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
@@ -53,10 +53,10 @@ impl Server {
         {
             bail!("the file has no queues, exchanges, bindings or policies");
         }
-        let (mut made, mut failed) = ([0_usize; KINDS.len()], 0);
+        let (mut created, mut failed) = ([0_usize; KINDS.len()], 0);
         let is_selected = |item: &&Value| vhost.is_none_or(|only| only == vhost_of(item));
         let mut own_account = GLOBAL_ACCOUNT.to_owned();
-        let mut warnings = unsupported(definitions, vhost);
+        let mut warnings = unsupported_settings(definitions, vhost);
         let named = items(definitions, "vhosts")
             .iter()
             .filter_map(|item| item["name"].as_str());
@@ -72,23 +72,23 @@ impl Server {
             .into_iter()
             .filter(|name| account.is_none() && ![DEFAULT_VHOST, GLOBAL_ACCOUNT].contains(name))
         {
-            if let Err(error) = self.ask_amqp("VHOST.ADD", Some(name), json!({})).await {
+            if let Err(error) = self.amqp_request("VHOST.ADD", Some(name), json!({})).await {
                 warnings.push(format!("virtual host {name:?} was not created: {error:#}"));
             }
         }
-        for ((kind, verb), made) in KINDS.iter().zip(&mut made) {
+        for ((kind, verb), created) in KINDS.iter().zip(&mut created) {
             for item in items(definitions, kind).iter().filter(is_selected) {
                 if is_predeclared(kind, item) {
                     continue;
                 }
                 let account = account_of(item, account);
                 match self
-                    .ask_amqp(verb, account, supported(kind, item, &mut warnings))
+                    .amqp_request(verb, account, without_unsupported(kind, item, &mut warnings))
                     .await
                 {
-                    Ok(answer) => {
-                        *made += 1;
-                        if let (None, Some(name)) = (account, answer["queues"][0]["account"].as_str()) {
+                    Ok(response) => {
+                        *created += 1;
+                        if let (None, Some(name)) = (account, response["queues"][0]["account"].as_str()) {
                             name.clone_into(&mut own_account);
                         }
                     }
@@ -99,7 +99,7 @@ impl Server {
                 }
             }
         }
-        let [policies, exchanges, queues, bindings] = made;
+        let [policies, exchanges, queues, bindings] = created;
         let accounts: BTreeMap<&str, &str> = ["permissions", "queues", "exchanges"]
             .into_iter()
             .flat_map(|kind| items(definitions, kind))
@@ -115,7 +115,7 @@ impl Server {
                 "policies": policies, "exchanges": exchanges, "queues": queues, "bindings": bindings, "failed": failed,
                 "configuration": users, "warnings": warnings,
             });
-            crate::desk::print_json(&done)?;
+            crate::admin_request::print_json(&done)?;
         } else {
             eprintln!(
                 "{queues} queues, {exchanges} exchanges, {bindings} bindings and {policies} policies imported"
@@ -133,20 +133,22 @@ impl Server {
 
     async fn export(&self, account: Option<&str>) -> Result<Value> {
         let vhost = account.unwrap_or(DEFAULT_VHOST);
-        let queues = self.all_of("QUEUE.LIST", account, json!({}), "queues").await?;
+        let queues = self
+            .list_all_pages("QUEUE.LIST", account, json!({}), "queues")
+            .await?;
         let queues = queues
             .into_iter()
             // Exclusive queues are deleted with their connections, so they are not exported.
             .filter(|queue| queue["exclusive"] != true)
-            .map(|queue| of_vhost(&queue, vhost, &["name", "durable", "auto_delete", "arguments"]));
-        let exchanges = self.ask_amqp("EXCHANGE.LIST", account, json!({})).await?;
+            .map(|queue| export_item(&queue, vhost, &["name", "durable", "auto_delete", "arguments"]));
+        let exchanges = self.amqp_request("EXCHANGE.LIST", account, json!({})).await?;
         let exchanges = exchanges["exchanges"].as_array().into_iter().flatten();
         let fields = ["name", "type", "durable", "auto_delete", "internal", "arguments"];
         let exchanges = exchanges
             .filter(|exchange| !is_predeclared("exchanges", exchange))
-            .map(|exchange| of_vhost(exchange, vhost, &fields));
+            .map(|exchange| export_item(exchange, vhost, &fields));
         let bindings = self
-            .all_of("BINDING.LIST", account, json!({}), "bindings")
+            .list_all_pages("BINDING.LIST", account, json!({}), "bindings")
             .await?;
         let fields = [
             "source",
@@ -155,11 +157,13 @@ impl Server {
             "routing_key",
             "arguments",
         ];
-        let bindings = bindings.iter().map(|binding| of_vhost(binding, vhost, &fields));
-        let policies = self.ask_amqp("POLICY.LIST", account, json!({})).await?;
+        let bindings = bindings
+            .iter()
+            .map(|binding| export_item(binding, vhost, &fields));
+        let policies = self.amqp_request("POLICY.LIST", account, json!({})).await?;
         let policies = policies["policies"].as_array().into_iter().flatten();
         let fields = ["name", "pattern", "apply-to", "definition", "priority"];
-        let policies = policies.map(|policy| of_vhost(policy, vhost, &fields));
+        let policies = policies.map(|policy| export_item(policy, vhost, &fields));
         Ok(json!({
             "product_name": "Mainstem",
             "product_version": env!("CARGO_PKG_VERSION"),
@@ -176,7 +180,7 @@ impl Server {
 }
 
 /// Warnings for the settings that have no counterpart.
-fn unsupported(definitions: &Value, only: Option<&str>) -> Vec<String> {
+fn unsupported_settings(definitions: &Value, only: Option<&str>) -> Vec<String> {
     let mut skipped = Vec::new();
     for item in items(definitions, "parameters")
         .iter()
@@ -184,7 +188,7 @@ fn unsupported(definitions: &Value, only: Option<&str>) -> Vec<String> {
     {
         skipped.push(
             ["component", "name"]
-                .map(|field| tame::cell(&item[field]))
+                .map(|field| escape::cell(&item[field]))
                 .join(" "),
         );
     }
@@ -193,20 +197,20 @@ fn unsupported(definitions: &Value, only: Option<&str>) -> Vec<String> {
             item["name"].as_str(),
             Some("cluster_name" | "cluster_tags" | "internal_cluster_id")
         ) {
-            skipped.push(format!("global parameter {}", tame::cell(&item["name"])));
+            skipped.push(format!("global parameter {}", escape::cell(&item["name"])));
         }
     }
     for item in items(definitions, "vhosts")
         .iter()
         .filter(|item| only.is_none_or(|only| item["name"] == only))
     {
-        let name = tame::cell(&item["name"]);
+        let name = escape::cell(&item["name"]);
         if ![Value::Null, json!([]), json!({})].contains(&item["limits"]) {
             skipped.push(format!("virtual host {name}: the setting limits"));
         }
         if [item, &item["metadata"]]
             .iter()
-            .any(|of| matches!(of["default_queue_type"].as_str(), Some("quorum" | "stream")))
+            .any(|settings| matches!(settings["default_queue_type"].as_str(), Some("quorum" | "stream")))
         {
             skipped.push(format!("virtual host {name}: the setting default_queue_type"));
         }
@@ -218,7 +222,7 @@ fn unsupported(definitions: &Value, only: Option<&str>) -> Vec<String> {
 }
 
 /// The item without unknown queue arguments. Warns of those, and of policy keys that have no effect.
-fn supported(kind: &str, item: &Value, warnings: &mut Vec<String>) -> Value {
+fn without_unsupported(kind: &str, item: &Value, warnings: &mut Vec<String>) -> Value {
     let mut warn = |name: &str| warnings.push(format!("{}: {name:?} has no effect", describe(kind, item)));
     let keys = item["definition"]
         .as_object()
@@ -249,7 +253,7 @@ fn read(file: Option<&Path>) -> Result<String> {
 }
 
 /// Copies `fields` from `item` and adds a `vhost` field.
-fn of_vhost(item: &Value, vhost: &str, fields: &[&str]) -> Value {
+fn export_item(item: &Value, vhost: &str, fields: &[&str]) -> Value {
     let fields = fields
         .iter()
         .map(|field| ((*field).to_owned(), item[*field].clone()));
@@ -269,7 +273,7 @@ fn is_predeclared(kind: &str, item: &Value) -> bool {
 }
 
 fn describe(kind: &str, item: &Value) -> String {
-    let text = |name: &str| tame::cell(&item[name]);
+    let text = |name: &str| escape::cell(&item[name]);
     match kind {
         "bindings" => format!("binding from {} to {}", text("source"), text("destination")),
         "policies" => format!("policy {}", text("name")),
@@ -287,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_each_virtual_host_has_is_left_out() {
+    fn default_exchanges_and_bindings_count_as_predeclared() {
         assert!(is_predeclared("exchanges", &json!({ "name": "amq.topic" })));
         assert!(is_predeclared("bindings", &json!({ "source": "" })));
         assert!(!is_predeclared("queues", &json!({ "name": "amq.gen-1" })));

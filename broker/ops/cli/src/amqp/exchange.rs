@@ -6,16 +6,16 @@ use anyhow::{Result, bail};
 use serde_json::{Value, json};
 
 use super::args::{Binding, Exchange, ExchangeVerb};
-use super::{cell, flags, table};
-use crate::desk::print_json;
-use crate::{Server, confirm, print, tame};
+use super::{arguments_cell, flags, table};
+use crate::admin_request::print_json;
+use crate::{Server, confirm, escape, print};
 
 impl Server {
     pub(crate) async fn exchange(&self, command: Exchange) -> Result<()> {
-        let account = command.reach.account.as_deref();
+        let account = command.target.account.as_deref();
         match command.verb {
             ExchangeVerb::Ls => {
-                let all = self.ask_amqp("EXCHANGE.LIST", account, json!({})).await?;
+                let all = self.amqp_request("EXCHANGE.LIST", account, json!({})).await?;
                 self.list_exchanges(&all["exchanges"])
             }
             ExchangeVerb::Info { name } => self.show_exchange(account, &name).await,
@@ -26,33 +26,35 @@ impl Server {
                 internal,
                 arguments,
             } => {
-                let question = json!({
+                let request = json!({
                     "name": name, "type": kind, "auto_delete": auto_delete, "internal": internal,
                     "arguments": table(arguments),
                 });
-                let done = self.ask_amqp("EXCHANGE.DECLARE", account, question).await?;
-                self.say_done(&done, &format!("declared {}", tame::text(&name)))
+                let done = self.amqp_request("EXCHANGE.DECLARE", account, request).await?;
+                self.report_success(&done, &format!("declared {}", escape::text(&name)))
             }
             ExchangeVerb::Delete {
                 name,
                 if_unused,
                 force,
             } => {
-                let shown = tame::text(&name);
+                let shown = escape::text(&name);
                 confirm(force, &format!("Delete exchange {shown} and its bindings"))?;
-                let question = json!({ "name": name, "if_unused": if_unused });
-                let done = self.ask_amqp("EXCHANGE.DELETE", account, question).await?;
-                self.say_done(&done, &format!("deleted {shown}"))
+                let request = json!({ "name": name, "if_unused": if_unused });
+                let done = self.amqp_request("EXCHANGE.DELETE", account, request).await?;
+                self.report_success(&done, &format!("deleted {shown}"))
             }
             ExchangeVerb::Bind(binding) => {
-                let done = self.ask_amqp("BINDING.ADD", account, question(binding)).await?;
-                self.say_done(&done, "bound")
+                let done = self
+                    .amqp_request("BINDING.ADD", account, binding_request(binding))
+                    .await?;
+                self.report_success(&done, "bound")
             }
             ExchangeVerb::Unbind(binding) => {
                 let done = self
-                    .ask_amqp("BINDING.REMOVE", account, question(binding))
+                    .amqp_request("BINDING.REMOVE", account, binding_request(binding))
                     .await?;
-                self.say_done(&done, "binding removed")
+                self.report_success(&done, "binding removed")
             }
         }
     }
@@ -62,8 +64,8 @@ impl Server {
             return print_json(exchanges);
         }
         let row = |exchange: &Value| {
-            let names = ["name", "type"].map(|name| tame::cell(&exchange[name]));
-            let rest = [flags(exchange, &FLAGS), cell(&exchange["arguments"])];
+            let names = ["name", "type"].map(|name| escape::cell(&exchange[name]));
+            let rest = [flags(exchange, &FLAGS), arguments_cell(&exchange["arguments"])];
             names.into_iter().chain(rest).collect()
         };
         let rows = exchanges.as_array().into_iter().flatten().map(row).collect();
@@ -72,28 +74,33 @@ impl Server {
     }
 
     async fn show_exchange(&self, account: Option<&str>, name: &str) -> Result<()> {
-        let all = self.ask_amqp("EXCHANGE.LIST", account, json!({})).await?;
+        let all = self.amqp_request("EXCHANGE.LIST", account, json!({})).await?;
         let mut all = all["exchanges"].as_array().into_iter().flatten();
         let Some(exchange) = all.find(|exchange| exchange["name"] == name) else {
-            bail!("exchange {} not found", tame::text(name));
+            bail!("exchange {} not found", escape::text(name));
         };
-        let question = json!({ "source": name });
-        let bindings = self.all_of("BINDING.LIST", account, question, "bindings").await?;
+        let request = json!({ "source": name });
+        let bindings = self
+            .list_all_pages("BINDING.LIST", account, request, "bindings")
+            .await?;
         if self.as_json {
             let mut shown = exchange.clone();
             shown["bindings"] = Value::Array(bindings);
             return print_json(&shown);
         }
         print::pairs(&[
-            ("Name", tame::cell(&exchange["name"])),
-            ("Type", tame::cell(&exchange["type"])),
+            ("Name", escape::cell(&exchange["name"])),
+            ("Type", escape::cell(&exchange["type"])),
             ("Kind", flags(exchange, &FLAGS)),
-            ("Arguments", cell(&exchange["arguments"])),
+            ("Arguments", arguments_cell(&exchange["arguments"])),
         ])?;
         let row = |binding: &Value| {
             let texts = ["destination", "destination_type", "routing_key"];
-            let texts = texts.map(|name| tame::cell(&binding[name]));
-            texts.into_iter().chain([cell(&binding["arguments"])]).collect()
+            let texts = texts.map(|name| escape::cell(&binding[name]));
+            texts
+                .into_iter()
+                .chain([arguments_cell(&binding["arguments"])])
+                .collect()
         };
         let mut out = std::io::stdout().lock();
         writeln!(out)?;
@@ -104,7 +111,7 @@ impl Server {
 
 const FLAGS: [&str; 3] = ["durable", "auto_delete", "internal"];
 
-fn question(binding: Binding) -> Value {
+fn binding_request(binding: Binding) -> Value {
     let destination_type = if binding.to_exchange { "exchange" } else { "queue" };
     json!({
         "source": binding.exchange, "destination": binding.to, "destination_type": destination_type,

@@ -10,37 +10,37 @@ mod queue;
 use anyhow::{Context as _, Result};
 use serde_json::{Map, Value, json};
 
-use super::{Server, tame};
+use super::{Server, escape};
 
 /// Subject prefix of the broker's admin requests for queues and exchanges.
 const PREFIX: &str = "$JS.API.AMQP.";
 
 impl Server {
     /// Sends an admin request and returns the response's `data`. `account` is the value of `--account`.
-    async fn ask_amqp(&self, verb: &str, account: Option<&str>, mut question: Value) -> Result<Value> {
-        question["account"] = json!(account);
-        let answers = self.ask_desk((PREFIX, verb), &question, Some(1)).await?;
-        let answer = answers.into_iter().next().context("no response")?;
-        Ok(answer["data"].clone())
+    async fn amqp_request(&self, verb: &str, account: Option<&str>, mut request: Value) -> Result<Value> {
+        request["account"] = json!(account);
+        let responses = self.admin_request((PREFIX, verb), &request, Some(1)).await?;
+        let response = responses.into_iter().next().context("no response")?;
+        Ok(response["data"].clone())
     }
 
     /// Fetches every page of a list, and concatenates their `items` arrays.
-    async fn all_of(
+    async fn list_all_pages(
         &self,
         verb: &str,
         account: Option<&str>,
-        mut question: Value,
+        mut request: Value,
         items: &str,
     ) -> Result<Vec<Value>> {
         let mut all = Vec::new();
         loop {
-            let mut page = self.ask_amqp(verb, account, question.clone()).await?;
+            let mut page = self.amqp_request(verb, account, request.clone()).await?;
             if let Value::Array(page) = page[items].take() {
                 all.extend(page);
             }
             match page["next"].take() {
                 Value::Null => return Ok(all),
-                next => question["after"] = next,
+                next => request["after"] = next,
             }
         }
     }
@@ -51,9 +51,9 @@ fn table(arguments: Vec<(String, Value)>) -> Value {
 }
 
 /// Formats arguments as `name=value` pairs for a table cell.
-fn cell(arguments: &Value) -> String {
+fn arguments_cell(arguments: &Value) -> String {
     let arguments = arguments.as_object().into_iter().flatten();
-    let pairs = arguments.map(|(name, value)| format!("{}={}", tame::text(name), tame::cell(value)));
+    let pairs = arguments.map(|(name, value)| format!("{}={}", escape::text(name), escape::cell(value)));
     pairs.collect::<Vec<_>>().join(", ")
 }
 

@@ -5,20 +5,20 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use async_nats::jetstream::consumer::Info;
 use futures_util::StreamExt as _;
-use mainstem_queues::{CONSUMER, stream_of, urgent_subjects};
+use mainstem_queues::{CONSUMER, priority_subjects, stream_of};
 use mainstem_streams_model::config::StreamConfig;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Server;
-use crate::message::Stored;
+use crate::message::StoredMessage;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Deserialize)]
-struct Ready {
-    message: Stored,
+struct ReadyMessage {
+    message: StoredMessage,
     redelivered: bool,
 }
 
@@ -47,7 +47,7 @@ impl Server {
                 if let Some(status) = response.status {
                     break (status, response);
                 }
-                let Ready { message, redelivered } = serde_json::from_slice(&response.payload)?;
+                let ReadyMessage { message, redelivered } = serde_json::from_slice(&response.payload)?;
                 self.print_queued(&message, redelivered)?;
                 left = left.saturating_sub(1);
             };
@@ -73,8 +73,10 @@ impl Server {
     /// delivered messages were requeued, so they are shown only if no message is unacknowledged.
     async fn peek_at_older_leader(&self, queue: &str, consumer: &Info, count: usize) -> Result<()> {
         let stream = stream_of(queue);
-        let info = self.ask(&format!("STREAM.INFO.{stream}"), &json!({})).await?;
-        let mut subjects = urgent_subjects(&StreamConfig {
+        let info = self
+            .api_request(&format!("STREAM.INFO.{stream}"), &json!({}))
+            .await?;
+        let mut subjects = priority_subjects(&StreamConfig {
             name: stream.as_str().into(),
             metadata: serde_json::from_value(info["config"]["metadata"].clone()).unwrap_or_default(),
             ..StreamConfig::default()
@@ -83,7 +85,7 @@ impl Server {
         let delivered = consumer.delivered.stream_sequence;
         let has_delivered = consumer.num_ack_pending > 0;
         let mut first = 1;
-        if has_delivered && self.is_any_held(queue).await? {
+        if has_delivered && self.has_unacknowledged(queue).await? {
             eprintln!(
                 "warning: the queue's leader runs an older version: some ready messages may be omitted"
             );
@@ -105,9 +107,9 @@ impl Server {
         Ok(())
     }
 
-    async fn is_any_held(&self, queue: &str) -> Result<bool> {
+    async fn has_unacknowledged(&self, queue: &str) -> Result<bool> {
         let found = self
-            .ask_amqp("QUEUE.LIST", None, json!({ "name": queue }))
+            .amqp_request("QUEUE.LIST", None, json!({ "name": queue }))
             .await?;
         Ok(found["queues"][0]["messages_unacknowledged"] != 0)
     }

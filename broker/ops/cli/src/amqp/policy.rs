@@ -4,16 +4,16 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::args::{Policy, PolicyVerb};
-use super::{cell, table};
-use crate::desk::print_json;
-use crate::{Server, print, tame};
+use super::{arguments_cell, table};
+use crate::admin_request::print_json;
+use crate::{Server, escape, print};
 
 impl Server {
     pub(crate) async fn policy(&self, command: Policy) -> Result<()> {
-        let account = command.reach.account.as_deref();
+        let account = command.target.account.as_deref();
         match command.verb {
             PolicyVerb::Ls => {
-                let all = self.ask_amqp("POLICY.LIST", account, json!({})).await?;
+                let all = self.amqp_request("POLICY.LIST", account, json!({})).await?;
                 self.list_policies(&all["policies"])
             }
             PolicyVerb::Set {
@@ -23,18 +23,18 @@ impl Server {
                 priority,
                 apply_to,
             } => {
-                let question = json!({
+                let request = json!({
                     "name": name, "pattern": pattern, "apply-to": apply_to, "priority": priority,
                     "definition": table(arguments),
                 });
-                let done = self.ask_amqp("POLICY.SET", account, question).await?;
-                self.say_done(&done, &format!("set policy {}", tame::text(&name)))
+                let done = self.amqp_request("POLICY.SET", account, request).await?;
+                self.report_success(&done, &format!("set policy {}", escape::text(&name)))
             }
             PolicyVerb::Rm { name } => {
                 let done = self
-                    .ask_amqp("POLICY.REMOVE", account, json!({ "name": name }))
+                    .amqp_request("POLICY.REMOVE", account, json!({ "name": name }))
                     .await?;
-                self.say_done(&done, &format!("removed policy {}", tame::text(&name)))
+                self.report_success(&done, &format!("removed policy {}", escape::text(&name)))
             }
         }
     }
@@ -45,8 +45,11 @@ impl Server {
         }
         let row = |policy: &Value| {
             let texts = ["name", "pattern", "apply-to", "priority"];
-            let texts = texts.map(|name| tame::cell(&policy[name]));
-            texts.into_iter().chain([cell(&policy["definition"])]).collect()
+            let texts = texts.map(|name| escape::cell(&policy[name]));
+            texts
+                .into_iter()
+                .chain([arguments_cell(&policy["definition"])])
+                .collect()
         };
         let titles = ["POLICY", "PATTERN", "APPLIES TO", "PRIORITY", "DEFINITION"];
         let rows = policies.as_array().into_iter().flatten().map(row).collect();

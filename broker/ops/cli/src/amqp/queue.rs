@@ -11,29 +11,31 @@ use mainstem_queues::{CONSUMER, stream_of, subject_of};
 use serde_json::{Value, json};
 
 use super::args::{Queue, QueueVerb};
-use super::{cell, flags, table};
-use crate::desk::print_json;
-use crate::message::{Delivery, Stored, put_headers, put_text_and_bytes};
-use crate::{Server, confirm, print, tame};
+use super::{arguments_cell, flags, table};
+use crate::admin_request::print_json;
+use crate::message::{Delivery, StoredMessage, put_headers, put_text_and_bytes};
+use crate::{Server, confirm, escape, print};
 
 /// Maximum wait for a queue to deliver its ready messages.
-const SILENCE: Duration = Duration::from_secs(1);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
     pub(crate) async fn queue(&self, command: Queue) -> Result<()> {
-        let account = command.reach.account.as_deref();
+        let account = command.target.account.as_deref();
         match command.verb {
             QueueVerb::Ls => {
-                let queues = self.all_of("QUEUE.LIST", account, json!({}), "queues").await?;
+                let queues = self
+                    .list_all_pages("QUEUE.LIST", account, json!({}), "queues")
+                    .await?;
                 self.list_queues(&Value::Array(queues))
             }
             QueueVerb::Info { name } => {
                 let found = self
-                    .ask_amqp("QUEUE.LIST", account, json!({ "name": name }))
+                    .amqp_request("QUEUE.LIST", account, json!({ "name": name }))
                     .await?;
                 let queues = found["queues"].as_array().cloned().unwrap_or_default();
                 if queues.is_empty() {
-                    bail!("queue {} not found", tame::text(&name));
+                    bail!("queue {} not found", escape::text(&name));
                 }
                 queues.iter().try_for_each(|queue| self.show_queue(queue))
             }
@@ -43,19 +45,19 @@ impl Server {
                 auto_delete,
                 arguments,
             } => {
-                let question = json!({
+                let request = json!({
                     "name": name, "durable": !transient, "auto_delete": auto_delete, "arguments": table(arguments),
                 });
-                let made = self.ask_amqp("QUEUE.DECLARE", account, question).await?;
-                self.show_queue(&made["queues"][0])
+                let declared = self.amqp_request("QUEUE.DECLARE", account, request).await?;
+                self.show_queue(&declared["queues"][0])
             }
             QueueVerb::Purge { name, force } => {
-                let shown = tame::text(&name);
+                let shown = escape::text(&name);
                 confirm(force, &format!("Delete all messages of queue {shown}"))?;
                 let done = self
-                    .ask_amqp("QUEUE.PURGE", account, json!({ "name": name }))
+                    .amqp_request("QUEUE.PURGE", account, json!({ "name": name }))
                     .await?;
-                self.say_done(
+                self.report_success(
                     &done,
                     &format!("deleted {} messages from {shown}", done["messages"]),
                 )
@@ -66,11 +68,11 @@ impl Server {
                 if_empty,
                 force,
             } => {
-                let shown = tame::text(&name);
+                let shown = escape::text(&name);
                 confirm(force, &format!("Delete queue {shown} and all its messages"))?;
-                let question = json!({ "name": name, "if_unused": if_unused, "if_empty": if_empty });
-                let done = self.ask_amqp("QUEUE.DELETE", account, question).await?;
-                self.say_done(
+                let request = json!({ "name": name, "if_unused": if_unused, "if_empty": if_empty });
+                let done = self.amqp_request("QUEUE.DELETE", account, request).await?;
+                self.report_success(
                     &done,
                     &format!("deleted {shown} with {} messages", done["messages"]),
                 )
@@ -100,7 +102,7 @@ impl Server {
     ) -> Result<()> {
         let Some(name) = account else { return command.await };
         // The broker refuses another account to all but system account users, and they have no queues of their own.
-        self.ask_amqp("QUEUE.LIST", account, json!({ "name": queue }))
+        self.amqp_request("QUEUE.LIST", account, json!({ "name": queue }))
             .await?;
         let result = command.await;
         if result.is_err() && self.context.query_account().await.is_err() {
@@ -122,9 +124,9 @@ impl Server {
                 Value::Null => "?".to_owned(),
                 count => count.to_string(),
             });
-            let names = ["name", "account"].map(|name| tame::cell(&queue[name]));
-            let what = [kind(queue), cell(&queue["arguments"])];
-            names.into_iter().chain(counts).chain(what).collect()
+            let names = ["name", "account"].map(|name| escape::cell(&queue[name]));
+            let details = [kind(queue), arguments_cell(&queue["arguments"])];
+            names.into_iter().chain(counts).chain(details).collect()
         };
         let titles = [
             "QUEUE",
@@ -143,12 +145,12 @@ impl Server {
         if self.as_json {
             return print_json(queue);
         }
-        let text = |name: &str| tame::cell(&queue[name]);
+        let text = |name: &str| escape::cell(&queue[name]);
         print::pairs(&[
             ("Name", text("name")),
             ("Account", text("account")),
             ("Kind", kind(queue)),
-            ("Arguments", cell(&queue["arguments"])),
+            ("Arguments", arguments_cell(&queue["arguments"])),
             ("Policy", text("policy")),
             ("Ready", text("messages_ready")),
             ("Unacknowledged", text("messages_unacknowledged")),
@@ -156,16 +158,16 @@ impl Server {
         ])
     }
 
-    pub(crate) fn say_done(&self, answer: &Value, line: &str) -> Result<()> {
+    pub(crate) fn report_success(&self, response: &Value, line: &str) -> Result<()> {
         if self.as_json {
-            return print_json(answer);
+            return print_json(response);
         }
-        eprintln!("{}", tame::text(line));
+        eprintln!("{}", escape::text(line));
         Ok(())
     }
 
     async fn get_messages(&self, name: &str, count: usize, ack: bool) -> Result<()> {
-        let shown = tame::text(name);
+        let shown = escape::text(name);
         let stream = self.context.get_stream(stream_of(name)).await;
         let stream = stream.with_context(|| format!("queue {shown} not found"))?;
         let consumer: Result<PullConsumer, _> = stream.get_consumer(CONSUMER).await;
@@ -178,13 +180,13 @@ impl Server {
         let batch = consumer
             .fetch()
             .max_messages(count)
-            .expires(SILENCE.min(self.timeout));
+            .expires(FETCH_TIMEOUT.min(self.timeout));
         let mut batch = batch.messages().await?;
         let unknown = |error| anyhow::anyhow!("message acknowledgement was not confirmed: {error}");
         while let Some(message) = batch.next().await {
             // The NATS client's error type does not convert to `anyhow::Error`.
             let message = message.map_err(|error| anyhow::anyhow!("{error}"))?;
-            let delivery = Delivery::of(&message)?;
+            let delivery = Delivery::from_message(&message)?;
             self.print_queued(&delivery.message, delivery.redelivered)?;
             // Acknowledge immediately: once the fetch ends, unacknowledged messages are redelivered to other consumers.
             message.ack().await.map_err(unknown)?;
@@ -199,7 +201,7 @@ impl Server {
             .with_context(|| format!("acknowledgement of messages from {shown} was not confirmed"))
     }
 
-    pub(super) fn print_queued(&self, message: &Stored, redelivered: bool) -> Result<()> {
+    pub(super) fn print_queued(&self, message: &StoredMessage, redelivered: bool) -> Result<()> {
         let mut fields = json!({"time": message.time, "redelivered": redelivered});
         put_headers(&mut fields, &message.headers);
         put_text_and_bytes(&mut fields, "payload", &message.payload);
@@ -242,20 +244,20 @@ impl Server {
             .context
             .publish_with_headers(subject_of(name), map, payload.into());
         let stored = async { sent.await?.await }.await;
-        let refused = |error| anyhow::anyhow!("cannot publish to queue {}: {error}", tame::text(name));
+        let refused = |error| anyhow::anyhow!("cannot publish to queue {}: {error}", escape::text(name));
         let stored = stored.map_err(refused)?;
-        self.say_done(&json!({ "stored": stored.sequence > 0 }), "stored")
+        self.report_success(&json!({ "stored": stored.sequence > 0 }), "stored")
     }
 }
 
 fn kind(queue: &Value) -> String {
-    let kept = if queue["durable"] == true {
+    let durability = if queue["durable"] == true {
         "durable"
     } else {
         "transient"
     };
     let rest = flags(queue, &["exclusive", "auto_delete"]);
-    [kept, &rest]
+    [durability, &rest]
         .into_iter()
         .filter(|part| !part.is_empty())
         .collect::<Vec<_>>()

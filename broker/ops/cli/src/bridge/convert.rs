@@ -54,12 +54,12 @@ impl Converter {
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             let (option, value) = line.split_once([' ', '\t']).unwrap_or((line, ""));
             // Values may be secrets, so messages name only the option.
-            let place = format!(
+            let location = format!(
                 "{file}:{number}: {}",
                 option.split('=').next().unwrap_or_default().escape_debug()
             );
-            if let Some(caveat) = self.option(option, value.trim()).context(place.clone())? {
-                self.warnings.push(format!("{place}: {caveat}"));
+            if let Some(caveat) = self.option(option, value.trim()).context(location.clone())? {
+                self.warnings.push(format!("{location}: {caveat}"));
             }
         }
         Ok(())
@@ -149,9 +149,9 @@ impl Connection {
             ("remote_username" | "username", _) => ("user", json!(value)),
             ("remote_password" | "password", _) => ("password", json!(value)),
             ("notification_topic", _) => ("state_topic", json!(value)),
-            ("cleansession", _) => ("clean_start", json!(switch(value)?)),
-            ("try_private", _) => ("bridge_flag", json!(switch(value)?)),
-            ("bridge_outgoing_retain", _) => ("remote_retain", json!(switch(value)?)),
+            ("cleansession", _) => ("clean_start", json!(parse_bool(value)?)),
+            ("try_private", _) => ("bridge_flag", json!(parse_bool(value)?)),
+            ("bridge_outgoing_retain", _) => ("remote_retain", json!(parse_bool(value)?)),
             ("keepalive_interval", _) => (
                 "keep_alive",
                 json!(format!("{}s", number(value)?.clamp(5, 18 * 3_600))),
@@ -176,9 +176,9 @@ impl Connection {
             "bridge_cafile" => tls("ca_file"),
             "bridge_certfile" => tls("cert_file"),
             "bridge_keyfile" => tls("key_file"),
-            "notifications" => self.is_silent = !switch(value)?,
-            "notifications_local_only" => self.notifies_only_locally = switch(value)?,
-            "bridge_tls_use_os_certs" if !switch(value)? => {}
+            "notifications" => self.is_silent = !parse_bool(value)?,
+            "notifications_local_only" => self.notifies_only_locally = parse_bool(value)?,
+            "bridge_tls_use_os_certs" if !parse_bool(value)? => {}
             // An encrypted connection must not turn into a plain one.
             "bridge_tls_use_os_certs" | "bridge_capath" | "bridge_psk" | "bridge_identity" => {
                 self.tls.get_or_insert_default();
@@ -308,7 +308,7 @@ fn words(mut rest: &str) -> Result<Vec<&str>> {
     Ok(words)
 }
 
-fn switch(value: &str) -> Result<bool> {
+fn parse_bool(value: &str) -> Result<bool> {
     match value.split_whitespace().next() {
         Some("true" | "1") => Ok(true),
         Some("false" | "0") => Ok(false),

@@ -11,9 +11,9 @@ use super::{Server, print};
 
 impl Server {
     pub(super) async fn list_bridges(&self) -> Result<()> {
-        let answers = self.ask_all("$SYS.REQ.SERVER.PING.BRIDGEZ").await;
-        let answers = answers.context("/bridgez on the monitoring port shows bridges as well")?;
-        let bridges = gather(&answers);
+        let responses = self.request_all_nodes("$SYS.REQ.SERVER.PING.BRIDGEZ").await;
+        let responses = responses.context("/bridgez on the monitoring port shows bridges as well")?;
+        let bridges = merge_bridges(&responses);
         match self.as_json {
             true => print::json(&json!(bridges)),
             false => show(&bridges),
@@ -22,18 +22,18 @@ impl Server {
 }
 
 /// Merges the nodes' responses into one entry per bridge, preferring the node that runs it.
-fn gather(answers: &[Value]) -> Vec<Value> {
+fn merge_bridges(responses: &[Value]) -> Vec<Value> {
     let mut known: BTreeMap<String, Value> = BTreeMap::new();
-    for answer in answers {
-        for bridge in answer["data"]["bridges"].as_array().into_iter().flatten() {
+    for response in responses {
+        for bridge in response["data"]["bridges"].as_array().into_iter().flatten() {
             let mut bridge = bridge.clone();
-            let runs = bridge["state"] != "elsewhere";
-            bridge["node"] = match runs {
-                true => answer["server"]["name"].clone(),
+            let runs_here = bridge["state"] != "elsewhere";
+            bridge["node"] = match runs_here {
+                true => response["server"]["name"].clone(),
                 false => Value::Null,
             };
             let name = print::text(&bridge["name"]);
-            if runs || !known.contains_key(&name) {
+            if runs_here || !known.contains_key(&name) {
                 known.insert(name, bridge);
             }
         }
@@ -45,10 +45,10 @@ fn gather(answers: &[Value]) -> Vec<Value> {
 fn problems(bridge: &Value) -> String {
     let stalled = ["in", "out"]
         .into_iter()
-        .filter(|way| bridge[way]["stalled"] == true);
+        .filter(|direction| bridge[direction]["stalled"] == true);
     let refused = bridge["refused_filters"].as_array().into_iter().flatten();
     let problems: Vec<_> = stalled
-        .map(|way| format!("{way}: the receiver is full"))
+        .map(|direction| format!("{direction}: the receiver is full"))
         .chain(refused.map(|refusal| format!("filter {} refused", refusal["filter"])))
         .collect();
     match bridge["error"].is_null() && !problems.is_empty() {
@@ -95,19 +95,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_that_runs_a_bridge_counts() {
-        let answer = |node, state| {
+    fn status_comes_from_the_node_that_runs_the_bridge() {
+        let response = |node, state| {
             let bridge = json!({"name": "b", "state": state});
             json!({"server": {"name": node}, "data": {"bridges": [bridge]}})
         };
-        let answers = [
-            answer("n1", "elsewhere"),
-            answer("n2", "connected"),
-            answer("n3", "elsewhere"),
+        let responses = [
+            response("n1", "elsewhere"),
+            response("n2", "connected"),
+            response("n3", "elsewhere"),
         ];
-        let bridges = gather(&answers);
+        let bridges = merge_bridges(&responses);
         assert_eq!(bridges.len(), 1);
         assert_eq!(bridges[0]["node"], "n2");
-        assert!(gather(&answers[..1])[0]["node"].is_null());
+        assert!(merge_bridges(&responses[..1])[0]["node"].is_null());
     }
 }

@@ -9,7 +9,7 @@ use mainstem_core::config::{Permissions, SubjectPermission};
 use mainstem_message::filter::{escaped, subjects_of_filter};
 use serde_json::Value;
 
-use crate::tame;
+use crate::escape;
 
 const ALL_QUEUES: &str = "$QUEUE.>";
 const ALL_EXCHANGES: &str = "$EXCHANGE.>";
@@ -23,7 +23,7 @@ fn is_word(text: &str) -> bool {
 
 /// A YAML string that is also safe to print to a terminal.
 fn quoted(text: &str) -> String {
-    tame::json(&Value::from(text).to_string())
+    escape::json(&Value::from(text).to_string())
 }
 
 /// The `permissions` key, indented by `indent` spaces.

@@ -31,7 +31,7 @@ struct Pairs<'a> {
     max_age_ns: u64,
     /// The target's clock, as last seen.
     target_ns: u64,
-    shown: Instant,
+    last_progress: Instant,
 }
 
 impl<'a> Pairs<'a> {
@@ -43,7 +43,7 @@ impl<'a> Pairs<'a> {
             last_seq,
             max_age_ns: number(&config["max_age"]),
             target_ns: 0,
-            shown: Instant::now(),
+            last_progress: Instant::now(),
         }
     }
 
@@ -53,8 +53,8 @@ impl<'a> Pairs<'a> {
             let Some(seq) = in_original.into_iter().chain(in_copy).min() else {
                 return Ok(None);
             };
-            if self.shown.elapsed() >= PROGRESS_INTERVAL {
-                self.shown = Instant::now();
+            if self.last_progress.elapsed() >= PROGRESS_INTERVAL {
+                self.last_progress = Instant::now();
                 self.task
                     .print(&format!("comparing sequence {seq} of {}", self.last_seq));
             }
@@ -70,10 +70,10 @@ impl<'a> Pairs<'a> {
             };
             return Ok(Some(match (original, copy) {
                 (None, _) => Pair::Extra(seq),
-                (Some(original), None) if self.has_left(&original).await? => continue,
+                (Some(original), None) if self.is_removed(&original).await? => continue,
                 (Some(original), None) => Pair::Missing(original),
                 (Some(original), Some(copy)) => match difference(&original, &copy) {
-                    Some(what) => Pair::Different(original, what),
+                    Some(description) => Pair::Different(original, description),
                     None => Pair::Same(original),
                 },
             }));
@@ -81,7 +81,7 @@ impl<'a> Pairs<'a> {
     }
 
     /// Whether the message has reached `max_age` on the target, or was deleted from the original since it was read.
-    async fn has_left(&mut self, message: &Message) -> Result<bool> {
+    async fn is_removed(&mut self, message: &Message) -> Result<bool> {
         let task = self.task;
         if self.max_age_ns > 0 {
             let expiry_ns = message.time_ns().saturating_add(self.max_age_ns);
@@ -107,7 +107,7 @@ fn difference(original: &Message, copy: &Message) -> Option<&'static str> {
         (is_same_time, "another time"),
     ]
     .into_iter()
-    .find_map(|(is_same, what)| (!is_same).then_some(what))
+    .find_map(|(is_same, description)| (!is_same).then_some(description))
 }
 
 /// Compares an incomplete copy with the original, starting after sequence `after`. Deletes messages that the original no longer
@@ -131,8 +131,8 @@ pub(super) async fn reconcile(
                 last_kept = message.seq;
                 kept += 1;
             }
-            Pair::Different(Message { seq, .. }, what) => {
-                bail!("message {seq} has {what} in the copy; {REMEDY}")
+            Pair::Different(Message { seq, .. }, description) => {
+                bail!("message {seq} has {description} in the copy; {REMEDY}")
             }
             Pair::Missing(Message { seq, .. }) => bail!("message {seq} is missing from the copy; {REMEDY}"),
             Pair::Extra(seq) => match deleted.last_mut() {
@@ -181,8 +181,8 @@ pub(super) async fn check_complete(task: &Task<'_>, original: &Value, copy: &Val
             Pair::Missing(Message { seq, .. }) => {
                 bail!("message {seq} is missing from the target: {NOT_A_COPY}")
             }
-            Pair::Different(Message { seq, .. }, what) => {
-                bail!("message {seq} has {what} on the target: {NOT_A_COPY}")
+            Pair::Different(Message { seq, .. }, description) => {
+                bail!("message {seq} has {description} on the target: {NOT_A_COPY}")
             }
         }
     }
@@ -198,7 +198,9 @@ pub(super) async fn check_complete(task: &Task<'_>, original: &Value, copy: &Val
         ),
     ];
     let notes = notes.into_iter().filter(|(count, _)| *count > 0);
-    Ok(notes.map(|(count, what)| format!("{count} {what}")).collect())
+    Ok(notes
+        .map(|(count, description)| format!("{count} {description}"))
+        .collect())
 }
 
 #[cfg(test)]
@@ -215,14 +217,14 @@ mod tests {
             time: format!("2020-01-01T00:00:{time}Z"),
         };
         let original = message(["a", "", "", "01.5"]);
-        for (copy, what) in [
+        for (copy, description) in [
             (["a", "", "", "01.500"], None),
             (["b", "", "", "01.5"], Some("another subject")),
             (["a", "YQ==", "", "01.5"], Some("other headers")),
             (["a", "", "YQ==", "01.5"], Some("another payload")),
             (["a", "", "", "01.500000001"], Some("another time")),
         ] {
-            assert_eq!(difference(&original, &message(copy)), what);
+            assert_eq!(difference(&original, &message(copy)), description);
         }
     }
 }

@@ -19,7 +19,7 @@ fn holder(consumer: &Value) -> Option<&str> {
 }
 
 /// Whether the consumer belongs to a client. The target creates its own consumers for mirrors and sources.
-fn is_ordinary(consumer: &&Value) -> bool {
+fn is_client_consumer(consumer: &&Value) -> bool {
     let config = &consumer["config"];
     config["sourcing"] != true
         && config["direct"] != true
@@ -27,7 +27,7 @@ fn is_ordinary(consumer: &&Value) -> bool {
 }
 
 /// The consumer's ack floor: the stream and consumer sequences up to which everything is acknowledged.
-fn floor(consumer: &Value) -> &Value {
+fn ack_floor(consumer: &Value) -> &Value {
     if number(&consumer["num_ack_pending"]) == 0 {
         &consumer["delivered"]
     } else {
@@ -35,8 +35,8 @@ fn floor(consumer: &Value) -> &Value {
     }
 }
 
-pub(super) fn floor_seq(consumer: &Value) -> u64 {
-    number(&floor(consumer)["stream_seq"])
+pub(super) fn ack_floor_seq(consumer: &Value) -> u64 {
+    number(&ack_floor(consumer)["stream_seq"])
 }
 
 /// Encodes a consumer for `STREAM.IMPORT`, for a copy that ends at `last_seq`.
@@ -47,8 +47,8 @@ fn encode(consumer: &Value, last_seq: u64) -> Value {
     json!({
         "config": config,
         "created": consumer["created"],
-        "stream_seq": floor_seq(consumer).min(last_seq),
-        "consumer_seq": number(&floor(consumer)["consumer_seq"]),
+        "stream_seq": ack_floor_seq(consumer).min(last_seq),
+        "consumer_seq": number(&ack_floor(consumer)["consumer_seq"]),
     })
 }
 
@@ -66,7 +66,7 @@ pub(super) async fn copy(
     if !is_interest {
         delete_obsolete(task, consumers).await?;
     }
-    for consumer in consumers.iter().filter(is_ordinary) {
+    for consumer in consumers.iter().filter(is_client_consumer) {
         let name = &consumer["name"];
         task.import(&json!({"consumer": encode(consumer, last_seq)}))
             .await
@@ -75,7 +75,7 @@ pub(super) async fn copy(
         if unacknowledged > 0 {
             notes.push(format!(
                 "consumer {name} has {unacknowledged} unacknowledged messages, and gets everything after its ack floor ({}) again",
-                floor_seq(consumer).min(last_seq)
+                ack_floor_seq(consumer).min(last_seq)
             ));
         }
     }
@@ -122,9 +122,9 @@ pub(super) async fn copy_holds_in_origins(task: &Task<'_>, config: &Value) -> Re
 fn holds(consumers: &[Value]) -> Vec<&Value> {
     let mut holds: Vec<_> = consumers
         .iter()
-        .filter(|consumer| !is_ordinary(consumer))
+        .filter(|consumer| !is_client_consumer(consumer))
         .collect();
-    holds.sort_by_key(|hold| floor_seq(hold));
+    holds.sort_by_key(|hold| ack_floor_seq(hold));
     holds
 }
 
@@ -134,7 +134,7 @@ async fn import_hold(target: &Server, stream: &str, hold: &Value, last_seq: u64)
         return Ok(false);
     };
     // The copy has no message that the hold still needs.
-    if floor_seq(hold) > last_seq {
+    if ack_floor_seq(hold) > last_seq {
         return Ok(true);
     }
     let head = json!({"hold": {"stream": holder, "consumer": encode(hold, last_seq)}});
@@ -146,7 +146,11 @@ async fn import_hold(target: &Server, stream: &str, hold: &Value, last_seq: u64)
 }
 
 async fn delete_obsolete(task: &Task<'_>, consumers: &[Value]) -> Result<()> {
-    for old in list(task.target, task.stream).await?.iter().filter(is_ordinary) {
+    for old in list(task.target, task.stream)
+        .await?
+        .iter()
+        .filter(is_client_consumer)
+    {
         if consumers.iter().all(|new| new["name"] != old["name"]) {
             let subject = format!("CONSUMER.DELETE.{}.{}", task.stream, text(&old["name"]));
             api::send(task.target, &subject, Vec::new()).await?;
@@ -157,15 +161,19 @@ async fn delete_obsolete(task: &Task<'_>, consumers: &[Value]) -> Result<()> {
 
 /// Fails if a client has acknowledged messages since `copied` was listed: it would get them again from the copy.
 pub(super) async fn check_stopped(task: &Task<'_>, copied: &[Value], last_seq: u64) -> Result<()> {
-    for now in list(task.origin, task.stream).await?.iter().filter(is_ordinary) {
+    for now in list(task.origin, task.stream)
+        .await?
+        .iter()
+        .filter(is_client_consumer)
+    {
         // A mirror or source acknowledges on behalf of a flow-control consumer, and tracks its own position.
         if now["config"]["ack_policy"] == "flow_control" {
             continue;
         }
         // The ack floor can also advance past deleted messages without any delivery.
         let has_moved = |before: &Value| {
-            floor_seq(now).min(last_seq) > floor_seq(before)
-                && floor(now)["consumer_seq"] != floor(before)["consumer_seq"]
+            ack_floor_seq(now).min(last_seq) > ack_floor_seq(before)
+                && ack_floor(now)["consumer_seq"] != ack_floor(before)["consumer_seq"]
         };
         if copied
             .iter()

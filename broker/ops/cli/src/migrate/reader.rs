@@ -50,7 +50,7 @@ pub(super) struct Reader<'a> {
     server: &'a Server,
     stream: &'a str,
     /// Highest sequence requested so far.
-    done: u64,
+    requested_up_to: u64,
     last_seq: u64,
     /// Number of concurrent get requests.
     window: usize,
@@ -70,7 +70,7 @@ impl<'a> Reader<'a> {
         Self {
             server,
             stream,
-            done: after,
+            requested_up_to: after,
             last_seq,
             window: 1,
             max_window,
@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
 
     /// The sequence of the next message.
     pub(super) async fn peek(&mut self) -> Result<Option<u64>> {
-        while self.buffer.is_empty() && self.done < self.last_seq {
+        while self.buffer.is_empty() && self.requested_up_to < self.last_seq {
             self.fill().await?;
         }
         Ok(self.buffer.front().map(|message| message.seq))
@@ -99,11 +99,11 @@ impl<'a> Reader<'a> {
 
     async fn fill(&mut self) -> Result<()> {
         let last_seq = self.last_seq;
-        let end = last_seq.min(self.done.saturating_add(self.window as u64));
+        let end = last_seq.min(self.requested_up_to.saturating_add(self.window as u64));
         // The last get asks for the next existing message, which skips a gap of any size.
-        let gets = (self.done + 1..=end).map(|seq| get(self.server, self.stream, seq, seq == end));
+        let gets = (self.requested_up_to + 1..=end).map(|seq| get(self.server, self.stream, seq, seq == end));
         let found = try_join_all(gets).await?;
-        self.done = found
+        self.requested_up_to = found
             .last()
             .and_then(Option::as_ref)
             .map_or(last_seq, |next| next.seq.max(end));

@@ -20,19 +20,19 @@ use super::reader::{Message, Reader};
 use super::stream::{Migration, Snapshot, Task};
 
 /// Wait before reading a source's lag. After a refused message, a source retries in about 2 s and only then updates its lag.
-const SETTLE_TIME: Duration = Duration::from_secs(4);
+const LAG_UPDATE_DELAY: Duration = Duration::from_secs(4);
 /// A source counts as active if its origin contacted it within this time. Heartbeats arrive every second.
-const ACTIVE_NS: u64 = 3_000_000_000;
+const MAX_IDLE_NS: u64 = 3_000_000_000;
 /// The lag that nats-server reports omits the refused message and one more.
 const UNREPORTED_LAG: u64 = 2;
 /// Maximum assumed clock skew between the origin's nodes.
-const SKEW_NS: u64 = 1_000_000_000;
+const MAX_CLOCK_SKEW_NS: u64 = 1_000_000_000;
 /// Upper bound on the bytes that a stream charges for a message and its source header, excluding the names in the header.
 const MESSAGE_OVERHEAD: usize = 96;
 
 /// A source's last stored message.
 #[derive(Clone, Copy, Default)]
-struct Stored {
+struct LastStored {
     /// Its sequence in the source.
     source_seq: u64,
     time_ns: u64,
@@ -44,7 +44,7 @@ struct Source<'a> {
     config: &'a Value,
     /// The source's filters and transform destinations, formatted as in the `Nats-Stream-Source` header.
     selection: String,
-    stored: Stored,
+    stored: LastStored,
 }
 
 pub(super) struct Sources<'a> {
@@ -81,7 +81,7 @@ impl<'a> Sources<'a> {
         let source = |config| Source {
             config,
             selection: selection(config),
-            stored: Stored::default(),
+            stored: LastStored::default(),
         };
         Self {
             sources: items(&config["sources"]).iter().map(source).collect(),
@@ -109,7 +109,7 @@ impl<'a> Sources<'a> {
             source.config["name"].as_str() == name && (selection.is_empty() || selection == source.selection)
         });
         if let (Some(source), None) = (matching.next(), matching.next()) {
-            source.stored = Stored {
+            source.stored = LastStored {
                 source_seq,
                 time_ns: message.time_ns(),
                 deleted_before: message.seq - self.messages,
@@ -154,7 +154,7 @@ impl<'a> Sources<'a> {
 struct Candidates<'a> {
     reader: Reader<'a>,
     filters: Filters,
-    stored: Stored,
+    stored: LastStored,
     start_ns: u64,
 }
 
@@ -247,7 +247,7 @@ impl Search<'_> {
                     .iter()
                     .chain([&config["filter_subject"]]);
                 filters = Filters::new(subjects.map(text).filter(|filter| !filter.is_empty()));
-                after = after.max(consumers::floor_seq(consumer));
+                after = after.max(consumers::ack_floor_seq(consumer));
             }
         }
         let last_seq = number(&self.origin.info["state"]["last_seq"]);
@@ -261,7 +261,7 @@ impl Search<'_> {
 
     /// Returns the source's lag, after waiting for it to reflect both snapshots. `None` if the source is inactive or failing.
     async fn lag(&self) -> Result<Option<u64>> {
-        tokio::time::sleep_until(self.destination.taken.max(self.origin.taken) + SETTLE_TIME).await;
+        tokio::time::sleep_until(self.destination.taken.max(self.origin.taken) + LAG_UPDATE_DELAY).await;
         let config = self.source.config;
         let info = api::info(self.task.origin, self.task.stream).await?;
         let statuses = items(&info["sources"]).iter().filter(|status| {
@@ -270,7 +270,7 @@ impl Search<'_> {
                 && filters(status) == filters(config)
         });
         let lag = |status: &Value| {
-            let is_active = status["active"].as_u64().is_some_and(|ns| ns < ACTIVE_NS);
+            let is_active = status["active"].as_u64().is_some_and(|ns| ns < MAX_IDLE_NS);
             (is_active && status["error"].is_null()).then(|| number(&status["lag"]))
         };
         let lags: Option<Vec<_>> = statuses.map(lag).collect();
@@ -281,7 +281,7 @@ impl Search<'_> {
     /// number of deleted destination sequences that they may have occupied.
     async fn was_copied(&self, message: &Message, lag: u64, left: u64, deleted: u64) -> Result<bool> {
         let last_stored_ns = nanos(text(&self.destination.info["state"]["last_ts"]));
-        if message.time_ns() > last_stored_ns.saturating_add(SKEW_NS) {
+        if message.time_ns() > last_stored_ns.saturating_add(MAX_CLOCK_SKEW_NS) {
             return Ok(false);
         }
         let may_be_waiting = left <= lag.saturating_add(UNREPORTED_LAG);

@@ -172,7 +172,7 @@ impl Migration<'_> {
             resumed_after = number(&copy["state"]["last_seq"]);
             if number(&copy["state"]["messages"]) > 0 {
                 task.print(&format!("resuming after sequence {resumed_after}"));
-                make_room(task, &snapshot.info, &copy["state"]).await?;
+                prune_removed(task, &snapshot.info, &copy["state"]).await?;
             }
             messages::transfer(task, resumed_after, &snapshot.info["state"]).await?;
         }
@@ -331,7 +331,7 @@ async fn stage(task: &Task<'_>, original: &Value, config: &Value, existing: Opti
 
 /// Deletes messages that the original has removed since an earlier run. Otherwise, new messages could make the copy's limits
 /// evict messages that must stay.
-async fn make_room(task: &Task<'_>, original: &Value, copy_state: &Value) -> Result<()> {
+async fn prune_removed(task: &Task<'_>, original: &Value, copy_state: &Value) -> Result<()> {
     let config = &original["config"];
     let state = &original["state"];
     let before_first = number(&state["first_seq"]).saturating_sub(1);
@@ -340,12 +340,12 @@ async fn make_room(task: &Task<'_>, original: &Value, copy_state: &Value) -> Res
         (1..number(&copy_state[amount]) + number(&state[amount])).contains(&number(&config[limit]))
     };
     // Acknowledged messages also count towards the account's limits.
-    let is_tight = config["retention"] != "limits"
+    let may_hit_limits = config["retention"] != "limits"
         || may_exceed("messages", "max_msgs")
         || may_exceed("bytes", "max_bytes")
         || number(&config["max_msgs_per_subject"]) > 1;
     let after = number(&copy_state["last_seq"]);
-    if is_tight && number(&state["num_deleted"]) > 0 && after < number(&state["last_seq"]) {
+    if may_hit_limits && number(&state["num_deleted"]) > 0 && after < number(&state["last_seq"]) {
         compare::reconcile(task, config, before_first, after, |_| Ok(())).await?;
     }
     Ok(())

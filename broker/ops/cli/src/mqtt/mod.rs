@@ -10,8 +10,8 @@ use anyhow::{Result, bail};
 use serde_json::{Value, json};
 
 use self::args::{Mqtt, MqttVerb, State};
-use super::desk::print_json;
-use super::{Server, confirm, print, tame};
+use super::admin_request::print_json;
+use super::{Server, confirm, escape, print};
 
 /// Subject prefix of the MQTT frontend's admin requests.
 const PREFIX: &str = "$JS.API.MQTT.";
@@ -25,13 +25,13 @@ impl Server {
                 state,
                 subscriptions,
             } => {
-                let question =
+                let request =
                     json!({ "account": account, "client_id": client_id, "subscriptions": subscriptions });
-                self.clients(question, state, subscriptions).await
+                self.clients(request, state, subscriptions).await
             }
             MqttVerb::Kick { client_id, forget } => {
-                let question = json!({ "account": account, "client_id": client_id, "forget": forget });
-                self.kick(&client_id, question).await
+                let request = json!({ "account": account, "client_id": client_id, "forget": forget });
+                self.kick(&client_id, request).await
             }
             MqttVerb::Retained {
                 filter,
@@ -39,25 +39,27 @@ impl Server {
                 delete,
                 force,
             } => {
-                let question = json!({ "account": account, "filter": filter, "payload": payload });
+                let request = json!({ "account": account, "filter": filter, "payload": payload });
                 match delete {
                     true => {
-                        let shown = tame::text(&filter);
+                        let shown = escape::text(&filter);
                         confirm(force, &format!("Delete the retained messages of {shown}"))?;
-                        self.delete_retained(question).await
+                        self.delete_retained(request).await
                     }
-                    false => self.retained(question).await,
+                    false => self.retained(request).await,
                 }
             }
             MqttVerb::Trace { client_id, payload } => {
-                let question = json!({ "account": account, "client_id": client_id, "payload": payload });
-                self.trace(&client_id, &question).await
+                let request = json!({ "account": account, "client_id": client_id, "payload": payload });
+                self.trace(&client_id, &request).await
             }
         }
     }
 
-    async fn clients(&self, question: Value, state: Option<State>, subscriptions: bool) -> Result<()> {
-        let found = self.pages("CLIENT.LIST", question, "clients").await?;
+    async fn clients(&self, request: Value, state: Option<State>, subscriptions: bool) -> Result<()> {
+        let found = self
+            .list_from_all_nodes("CLIENT.LIST", request, "clients")
+            .await?;
         let key = |client: &Value| (client["account"].to_string(), client["client_id"].to_string());
         let is_connected = |client: &Value| client["state"] == "connected";
         let connected: HashSet<_> = found
@@ -67,9 +69,9 @@ impl Server {
             .collect();
         // A client that is connecting to another node may also be listed as an offline session. Omit that duplicate.
         let is_shown = |client: &Value| {
-            let is_twice = !is_connected(client) && connected.contains(&key(client));
+            let is_duplicate = !is_connected(client) && connected.contains(&key(client));
             let is_wanted = state.is_none_or(|state| is_connected(client) == (state == State::Connected));
-            is_wanted && !is_twice
+            is_wanted && !is_duplicate
         };
         let mut found: Vec<Value> = found.into_iter().filter(is_shown).collect();
         found.sort_by_cached_key(key);
@@ -82,8 +84,8 @@ impl Server {
                 (Some(queued), Some(waiting)) => (queued + waiting).to_string(),
                 _ => "?".to_owned(),
             };
-            let text = |field: &&str| tame::cell(&client[*field]);
-            let place = [
+            let text = |field: &&str| escape::cell(&client[*field]);
+            let fields = [
                 "address",
                 "protocol",
                 "account",
@@ -92,9 +94,9 @@ impl Server {
                 "subscriptions",
                 "inflight",
             ];
-            let who = ["client_id", "state"].iter().map(text);
-            let cells = who.chain([node_name(&client["node"])]);
-            cells.chain(place.iter().map(text)).chain([waiting]).collect()
+            let identity = ["client_id", "state"].iter().map(text);
+            let cells = identity.chain([node_name(&client["node"])]);
+            cells.chain(fields.iter().map(text)).chain([waiting]).collect()
         };
         let titles = [
             "CLIENT", "STATE", "NODE", "ADDRESS", "MQTT", "ACCOUNT", "USER", "SINCE", "FILTERS", "UNACKED",
@@ -108,9 +110,14 @@ impl Server {
                     .as_array()
                     .cloned()
                     .unwrap_or_default();
-                let id = tame::cell(&client["client_id"]);
-                let row =
-                    move |one: Value| vec![id.clone(), tame::cell(&one["qos"]), tame::cell(&one["filter"])];
+                let id = escape::cell(&client["client_id"]);
+                let row = move |one: Value| {
+                    vec![
+                        id.clone(),
+                        escape::cell(&one["qos"]),
+                        escape::cell(&one["filter"]),
+                    ]
+                };
                 list.into_iter().map(row).collect::<Vec<_>>()
             };
             print::table(
@@ -122,23 +129,25 @@ impl Server {
         Ok(())
     }
 
-    async fn kick(&self, client_id: &str, question: Value) -> Result<()> {
-        let answers = self.ask_desk((PREFIX, "CLIENT.KICK"), &question, None).await?;
+    async fn kick(&self, client_id: &str, request: Value) -> Result<()> {
+        let responses = self
+            .admin_request((PREFIX, "CLIENT.KICK"), &request, None)
+            .await?;
         let sum = |field: &str| {
-            answers
+            responses
                 .iter()
-                .filter_map(|answer| answer["data"][field].as_u64())
+                .filter_map(|response| response["data"][field].as_u64())
                 .sum::<u64>()
         };
         let (kicked, forgotten) = (sum("kicked"), sum("forgotten"));
-        let client_id = tame::text(client_id);
+        let client_id = escape::text(client_id);
         if kicked + forgotten == 0 {
             bail!("client {client_id} not found");
         }
         if self.as_json {
             return print_json(&json!({ "kicked": kicked, "forgotten": forgotten }));
         }
-        match (kicked, question["forget"] == true) {
+        match (kicked, request["forget"] == true) {
             (0, _) => eprintln!("{client_id} was offline; its session was deleted"),
             (_, true) => eprintln!("{client_id} was disconnected and its session deleted"),
             (_, false) => eprintln!("{client_id} was disconnected"),
@@ -146,9 +155,11 @@ impl Server {
         Ok(())
     }
 
-    async fn retained(&self, question: Value) -> Result<()> {
-        let with_payload = question["payload"] == true;
-        let mut found = self.pages("RETAINED.LIST", question, "messages").await?;
+    async fn retained(&self, request: Value) -> Result<()> {
+        let with_payload = request["payload"] == true;
+        let mut found = self
+            .list_from_all_nodes("RETAINED.LIST", request, "messages")
+            .await?;
         found.sort_by_cached_key(|message| (message["account"].to_string(), message["topic"].to_string()));
         if self.as_json {
             return print_json(&Value::Array(found));
@@ -160,14 +171,14 @@ impl Server {
                 writeln!(
                     out,
                     "{}: {}{cut}",
-                    tame::cell(&message["topic"]),
-                    tame::cell(&message["payload"])
+                    escape::cell(&message["topic"]),
+                    escape::cell(&message["payload"])
                 )?;
             }
             return Ok(());
         }
         let row = |message: &Value| -> Vec<String> {
-            let cells = ["topic", "account", "qos", "time"].map(|field| tame::cell(&message[field]));
+            let cells = ["topic", "account", "qos", "time"].map(|field| escape::cell(&message[field]));
             cells
                 .into_iter()
                 .chain([print::bytes(&message["bytes"])])
@@ -177,13 +188,13 @@ impl Server {
         print::table(&mut out, &titles, found.iter().map(row).collect())
     }
 
-    async fn delete_retained(&self, question: Value) -> Result<()> {
-        let answers = self
-            .ask_desk((PREFIX, "RETAINED.DELETE"), &question, None)
+    async fn delete_retained(&self, request: Value) -> Result<()> {
+        let responses = self
+            .admin_request((PREFIX, "RETAINED.DELETE"), &request, None)
             .await?;
-        let deleted: u64 = answers
+        let deleted: u64 = responses
             .iter()
-            .filter_map(|answer| answer["data"]["deleted"].as_u64())
+            .filter_map(|response| response["data"]["deleted"].as_u64())
             .sum();
         if self.as_json {
             return print_json(&json!({ "deleted": deleted }));
@@ -193,21 +204,21 @@ impl Server {
     }
 
     /// Fetches all pages of a list from every node, and tags each item with the node that reported it.
-    async fn pages(&self, verb: &str, mut question: Value, items: &str) -> Result<Vec<Value>> {
+    async fn list_from_all_nodes(&self, verb: &str, mut request: Value, items: &str) -> Result<Vec<Value>> {
         let mut all = Vec::new();
-        let mut open = self.ask_desk((PREFIX, verb), &question, None).await?;
-        while let Some(mut answer) = open.pop() {
-            let node = answer["node"].take();
-            if let Value::Array(page) = answer["data"][items].take() {
+        let mut pending = self.admin_request((PREFIX, verb), &request, None).await?;
+        while let Some(mut response) = pending.pop() {
+            let node = response["node"].take();
+            if let Value::Array(page) = response["data"][items].take() {
                 all.extend(page.into_iter().map(|mut item| {
                     item["node"] = node.clone();
                     item
                 }));
             }
-            if answer["data"]["next"].is_string() {
-                question["after"] = answer["data"]["next"].take();
-                question["process"] = answer["process"].take();
-                open.extend(self.ask_desk((PREFIX, verb), &question, Some(1)).await?);
+            if response["data"]["next"].is_string() {
+                request["after"] = response["data"]["next"].take();
+                request["process"] = response["process"].take();
+                pending.extend(self.admin_request((PREFIX, verb), &request, Some(1)).await?);
             }
         }
         Ok(all)
@@ -219,7 +230,7 @@ fn node_name(value: &Value) -> String {
     const KEY_CHARS: usize = 56;
     const SHOWN: usize = 8;
     match value.as_str() {
-        Some(key) if key.len() == KEY_CHARS && key.is_ascii() => tame::text(&key[..SHOWN]),
-        _ => tame::cell(value),
+        Some(key) if key.len() == KEY_CHARS && key.is_ascii() => escape::text(&key[..SHOWN]),
+        _ => escape::cell(value),
     }
 }

@@ -9,42 +9,42 @@ use futures_util::StreamExt as _;
 use serde_json::Value;
 
 use super::{PREFIX, node_name};
-use crate::desk::read_answer;
-use crate::{Server, tame};
+use crate::admin_request::parse_response;
+use crate::{Server, escape};
 
 /// Interval for resending the trace request, so that nodes that joined later also receive it.
-const AGAIN: Duration = Duration::from_secs(5);
+const RESEND_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Server {
-    pub(super) async fn trace(&self, client_id: &str, question: &Value) -> Result<()> {
+    pub(super) async fn trace(&self, client_id: &str, request: &Value) -> Result<()> {
         let inbox = self.client.new_inbox();
-        let mut seen = self.client.subscribe(inbox.clone()).await?;
-        let mut again = tokio::time::interval(AGAIN);
+        let mut events = self.client.subscribe(inbox.clone()).await?;
+        let mut resend = tokio::time::interval(RESEND_INTERVAL);
         let mut nodes = 0;
         loop {
             let message = tokio::select! {
-                _ = again.tick() => {
-                    let (subject, body) = (format!("{PREFIX}CLIENT.TRACE"), question.to_string());
+                _ = resend.tick() => {
+                    let (subject, body) = (format!("{PREFIX}CLIENT.TRACE"), request.to_string());
                     self.client.publish_with_reply(subject, inbox.clone(), body.into()).await?;
                     continue;
                 }
                 // The nodes stop tracing once the inbox has no subscriber.
                 _ = tokio::signal::ctrl_c() => return Ok(()),
-                message = seen.next() => message,
+                message = events.next() => message,
             };
             let Some(message) = message else { return Ok(()) };
-            let said = read_answer(&message)?;
-            if said["nodes"].is_u64() {
+            let event = parse_response(&message)?;
+            if event["nodes"].is_u64() {
                 nodes += 1;
-                if nodes == said["nodes"].as_u64().unwrap_or(1) {
-                    eprintln!("tracing {}; press Ctrl-C to stop", tame::text(client_id));
+                if nodes == event["nodes"].as_u64().unwrap_or(1) {
+                    eprintln!("tracing {}; press Ctrl-C to stop", escape::text(client_id));
                 }
                 continue;
             }
             let mut out = std::io::stdout().lock();
             match self.as_json {
-                true => writeln!(out, "{}", tame::json(&said.to_string()))?,
-                false => writeln!(out, "{}", line(&said))?,
+                true => writeln!(out, "{}", escape::json(&event.to_string()))?,
+                false => writeln!(out, "{}", format_event(&event))?,
             }
             out.flush()?;
         }
@@ -53,64 +53,64 @@ impl Server {
 
 /// Formats a trace event, using the server log's direction arrows: `12:00:00.000123 n1 <<- PUBLISH id 7, QoS 1, a/b, bytes 12,
 /// payload 5: hello`.
-fn line(said: &Value) -> String {
-    let time = said["time"].as_str().unwrap_or_default();
+fn format_event(event: &Value) -> String {
+    let time = event["time"].as_str().unwrap_or_default();
     let time = time
         .split_once('T')
         .map_or(time, |(_, time)| time.trim_end_matches('Z'));
-    let arrow = match said["direction"].as_str() {
+    let arrow = match event["direction"].as_str() {
         Some("in") => "<<-",
         Some(_) => "->>",
         None => "---",
     };
-    let mut line = format!("{} {} {arrow} ", tame::text(time), node_name(&said["node"]));
+    let mut line = format!("{} {} {arrow} ", escape::text(time), node_name(&event["node"]));
     // Writing to a string cannot fail.
-    if let Some(left_out) = said["left_out"].as_u64() {
+    if let Some(left_out) = event["left_out"].as_u64() {
         let _ = write!(line, "({left_out} packets omitted: trace rate exceeded) ");
     }
-    if !said["closed"].is_null() {
-        let _ = write!(line, "closed: {}", tame::cell(&said["closed"]));
+    if !event["closed"].is_null() {
+        let _ = write!(line, "closed: {}", escape::cell(&event["closed"]));
         return line;
     }
-    line.push_str(&tame::cell(&said["packet"]));
+    line.push_str(&escape::cell(&event["packet"]));
     let mut parts = Vec::new();
     let mut add = |name: &str, value: &Value| {
         if !value.is_null() {
-            parts.push(format!("{name}{}", tame::cell(value)));
+            parts.push(format!("{name}{}", escape::cell(value)));
         }
     };
-    add("id ", &said["id"]);
-    add("QoS ", &said["qos"]);
-    add("", &said["topic"]);
-    add("alias ", &said["topic_alias"]);
-    let connect = &said["connect"];
+    add("id ", &event["id"]);
+    add("QoS ", &event["qos"]);
+    add("", &event["topic"]);
+    add("alias ", &event["topic_alias"]);
+    let connect = &event["connect"];
     add("", &connect["client_id"]);
     add("MQTT ", &connect["protocol"]);
     add("clean start ", &connect["clean_start"]);
     add("keep-alive ", &connect["keep_alive_s"]);
     add("user ", &connect["user"]);
     add("will ", &connect["will_topic"]);
-    add("session present ", &said["session_present"]);
+    add("session present ", &event["session_present"]);
     for flag in ["dup", "retain"] {
-        if said[flag] == true {
+        if event[flag] == true {
             add(flag, &Value::from(""));
         }
     }
-    for filter in said["filters"].as_array().into_iter().flatten() {
+    for filter in event["filters"].as_array().into_iter().flatten() {
         add("", &filter["filter"]);
         add("QoS ", &filter["qos"]);
     }
-    for code in said["codes"].as_array().into_iter().flatten() {
+    for code in event["codes"].as_array().into_iter().flatten() {
         add("", code);
     }
-    add("", &said["reason"]);
-    add("bytes ", &said["bytes"]);
-    add("payload ", &said["payload_bytes"]);
+    add("", &event["reason"]);
+    add("bytes ", &event["bytes"]);
+    add("payload ", &event["payload_bytes"]);
     if !parts.is_empty() {
         let _ = write!(line, " {}", parts.join(", "));
     }
-    if let Some(payload) = said["payload"].as_str() {
-        let _ = write!(line, ": {}", tame::text(payload));
+    if let Some(payload) = event["payload"].as_str() {
+        let _ = write!(line, ": {}", escape::text(payload));
     }
     line
 }
@@ -122,16 +122,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_packet_is_a_line() {
+    fn events_are_formatted_as_single_lines() {
         let publish = json!({
             "time": "2026-01-02T12:00:00.000123Z", "node": "n1", "direction": "in", "packet": "PUBLISH", "id": 7, "qos": 1,
             "topic": "a/\u{1b}", "retain": true, "bytes": 12, "payload_bytes": 2, "payload": "h\n",
         });
         assert_eq!(
-            line(&publish),
+            format_event(&publish),
             r"12:00:00.000123 n1 <<- PUBLISH id 7, QoS 1, a/\u{1b}, retain, bytes 12, payload 2: h\n"
         );
         let closed = json!({ "time": "T1Z", "node": "n1", "closed": "disconnected" });
-        assert_eq!(line(&closed), "1 n1 --- closed: disconnected");
+        assert_eq!(format_event(&closed), "1 n1 --- closed: disconnected");
     }
 }

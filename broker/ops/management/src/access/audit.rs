@@ -165,15 +165,15 @@ impl Service {
             },
             limit: limit + 1,
         };
-        let mut survey = self.survey()?;
-        let mut items: Vec<_> = survey.ask(&search).await.into_iter().flatten().collect();
+        let mut cluster = self.cluster_query()?;
+        let mut items: Vec<_> = cluster.call_all(&search).await.into_iter().flatten().collect();
         items.sort_by_key(|record| Reverse(record.id));
         let next = (items.len() > limit).then(|| items[limit - 1].id);
         items.truncate(limit);
         Ok(AuditPage {
             items,
             next,
-            missing: survey.missing,
+            missing: cluster.missing,
         })
     }
 }

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rotation_keeps_the_newest_and_a_torn_line_costs_no_other() -> io::Result<()> {
+    fn rotation_keeps_the_newest_entries_and_skips_only_a_torn_line() -> io::Result<()> {
         let directory = tempfile::tempdir()?;
         let file = AuditFile {
             directory: directory.path().into(),

@@ -154,7 +154,7 @@ impl Service {
             id: id.to_owned(),
             session: self.logins.merge(id, session),
         };
-        for copy in self.survey().ok()?.ask(&call).await {
+        for copy in self.cluster_query().ok()?.call_all(&call).await {
             self.logins.merge(id, copy);
         }
         let mut sessions = self.logins.sessions.lock();

@@ -13,7 +13,9 @@ use axum::http::header::{ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
-use front_http_common::{Acting, Api, App, LoggedIn, Rejection, SESSION_COOKIE, Visitor, session_token};
+use front_http_common::{
+    Api, App, LoggedIn, PublicRequest, Rejection, RequestActor, SESSION_COOKIE, session_token,
+};
 use mainstem_core::auth::{Actor, AuditEntry, AuthError, Credentials, Outcome, Principal};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -85,24 +87,24 @@ struct CurrentUser {
     params(("X-Mainstem-Console" = String, Header)), responses((status = 204)))]
 async fn log_in(
     service: Admin,
-    Extension(visitor): Extension<Visitor>,
+    Extension(request): Extension<PublicRequest>,
     headers: HeaderMap,
     Json(login): Json<Login>,
 ) -> Result<Response, Rejection> {
-    let (via, lifetime_ms) = (Api::Console.section(), visitor.config.session_timeout_ms);
-    let shown = Credentials {
+    let (via, lifetime_ms) = (Api::Console.section(), request.config.session_timeout_ms);
+    let credentials = Credentials {
         connection_type: via,
         refuses_anonymous: true,
         ..Credentials::password(&login.user, &login.password)
     };
     let principal = service
         .access
-        .authenticate(&format!("{} - {via}", visitor.peer), &shown)
+        .authenticate(&format!("{} - {via}", request.peer), &credentials)
         .wait()
         .await;
-    let mut entry = entry(
+    let mut entry = audit_entry(
         &service,
-        &visitor,
+        &request,
         "login",
         principal.as_ref().map_err(|_| login.user.as_str()),
     );
@@ -118,7 +120,7 @@ async fn log_in(
         (entry.outcome, entry.error) = (Outcome::Refused, Some(rejection.to_string()));
     }
     service.access.audit.record(entry);
-    Ok(set_cookie(&visitor, &headers, &token?, lifetime_ms))
+    Ok(set_cookie(&request, &headers, &token?, lifetime_ms))
 }
 
 /// End the session on all nodes
@@ -126,7 +128,7 @@ async fn log_in(
     params(("X-Mainstem-Console" = String, Header)), responses((status = 204)))]
 async fn log_out(
     service: Admin,
-    Extension(visitor): Extension<Visitor>,
+    Extension(request): Extension<PublicRequest>,
     headers: HeaderMap,
 ) -> Result<Response> {
     if let Some(token) = session_token(&headers)
@@ -135,16 +137,16 @@ async fn log_out(
         service
             .access
             .audit
-            .record(entry(&service, &visitor, "logout", Ok(&principal)));
+            .record(audit_entry(&service, &request, "logout", Ok(&principal)));
     }
-    Ok(set_cookie(&visitor, &headers, "", 0))
+    Ok(set_cookie(&request, &headers, "", 0))
 }
 
 /// The caller's role and accounts
 #[utoipa::path(get, path = "/api/v1/session", tag = "access", responses((status = 200, body = CurrentUser)))]
 async fn current_user(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     session: Option<Extension<LoggedIn>>,
 ) -> Result<Json<CurrentUser>> {
     let users = service.access.users();
@@ -163,21 +165,26 @@ async fn current_user(
 #[utoipa::path(get, path = "/api/v1/audit", tag = "access", params(AuditQuery), responses((status = 200, body = AuditPage)))]
 async fn audit_log(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Query(query): Query<AuditQuery>,
 ) -> Result<Json<AuditPage>> {
     service.audit_log(&actor, &query).await.map(Json)
 }
 
 /// Builds the audit entry for a login or logout. `identity` is the principal, or the user name that failed to authenticate.
-fn entry(service: &Service, visitor: &Visitor, action: &str, who: Result<&Principal, &str>) -> AuditEntry {
+fn audit_entry(
+    service: &Service,
+    request: &PublicRequest,
+    action: &str,
+    identity: Result<&Principal, &str>,
+) -> AuditEntry {
     let via = Api::Console.section();
-    let admitted = who
+    let admitted = identity
         .ok()
         .and_then(|principal| Actor::new(&service.access, principal.clone(), via, None).ok());
     AuditEntry {
-        user: who.map_or_else(str::to_owned, |principal| principal.name().to_owned()),
-        address: Some(visitor.peer.ip().to_canonical()),
+        user: identity.map_or_else(str::to_owned, |principal| principal.name().to_owned()),
+        address: Some(request.peer.ip().to_canonical()),
         via,
         account: admitted
             .map(|actor| actor.account().name.clone())
@@ -189,15 +196,15 @@ fn entry(service: &Service, visitor: &Visitor, action: &str, who: Result<&Princi
 }
 
 /// Without a `Path`, the browser scopes the cookie to the API's directory, under whatever prefix a proxy has added.
-fn set_cookie(visitor: &Visitor, headers: &HeaderMap, token: &str, lifetime_ms: u64) -> Response {
-    let says_https = |name: &str| {
+fn set_cookie(request: &PublicRequest, headers: &HeaderMap, token: &str, lifetime_ms: u64) -> Response {
+    let is_https = |name: &str| {
         headers
             .get(name)
             .is_some_and(|value| value.as_bytes().starts_with(b"https"))
     };
     let is_secure = match headers.contains_key(ORIGIN) {
-        true => says_https(ORIGIN.as_str()),
-        false => visitor.is_tls || says_https("x-forwarded-proto"),
+        true => is_https(ORIGIN.as_str()),
+        false => request.is_tls || is_https("x-forwarded-proto"),
     };
     let (seconds, secure) = (
         lifetime_ms.div_ceil(1000),

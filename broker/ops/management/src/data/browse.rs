@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use mainstem_core::auth::Actor;
-use mainstem_core::budget::{Charge, NoRoom};
+use mainstem_core::budget::{Charge, ChargeError};
 
 use super::entry::Entry;
-use super::log::{CHUNK, Log, decode_cursor, encode_cursor};
+use super::log::{Log, MAX_READ_ENTRIES, decode_cursor, encode_cursor};
 use super::model::{Message, MessagePage, MessageQuery};
-use super::window::{Extent, Page, Window};
+use super::window::{Page, PageLimits, Window};
 use super::{parse_time, require};
 use crate::{Kind, Result, Service};
 
@@ -32,7 +32,7 @@ enum Start {
 }
 
 impl Start {
-    fn of(query: &MessageQuery, logs: &[Log<'_>]) -> Result<Self> {
+    fn from_query(query: &MessageQuery, logs: &[Log<'_>]) -> Result<Self> {
         Ok(match (query.position, &query.time, &query.after, &query.before) {
             (None, None, None, None) => Self::Default,
             (Some(position), None, None, None) => Self::Position(position),
@@ -99,16 +99,16 @@ impl Service {
             logs.len() <= MAX_PARTITIONS,
             &format!("the topic has over {MAX_PARTITIONS} partitions: choose one"),
         )?;
-        let start = Start::of(query, logs)?;
+        let start = Start::from_query(query, logs)?;
         let (bounds, selected) = start.select_all(logs).await?;
-        let extent = Extent {
+        let extent = PageLimits {
             is_backward: matches!(start, Start::Default | Start::Before(_)),
             entries,
             bytes: PAGE_BYTES,
         };
         let count = logs.len().max(1);
-        let share = Extent {
-            entries: entries.min(16 * CHUNK / count),
+        let share = PageLimits {
+            entries: entries.min(16 * MAX_READ_ENTRIES / count),
             bytes: PAGE_BYTES / count,
             ..extent
         };
@@ -119,7 +119,7 @@ impl Service {
             let held = page.bytes;
             page.merge(
                 Window::fill(range.clone(), share, read, |bytes| {
-                    hold(&mut charge, held + bytes)
+                    charge_entries(&mut charge, held + bytes)
                 })
                 .await?,
             );
@@ -160,7 +160,7 @@ impl Service {
     /// Starts an export of the selected messages that exist now, oldest first and one partition after another.
     pub async fn export_messages(self: &Arc<Self>, actor: &Actor, query: MessageQuery) -> Result<Export> {
         let logs = self.logs(actor.principal(), &query).await?;
-        let (_, selected) = Start::of(&query, &logs)?.select_all(&logs).await?;
+        let (_, selected) = Start::from_query(&query, &logs)?.select_all(&logs).await?;
         let parts = logs.iter().zip(selected).map(|(log, unread)| Part {
             stream: log.stream.id().0,
             partition: log.partition.map(|number| number as u16),
@@ -179,12 +179,12 @@ impl Service {
 
 /// Charges entries to the memory budget after reading them, because a record's size is known only after decompression. Fails if
 /// the budget is exhausted: waiting would keep the entries in memory.
-fn hold(charge: &mut Charge, bytes: usize) -> Result<()> {
+fn charge_entries(charge: &mut Charge, bytes: usize) -> Result<()> {
     charge.set(bytes);
     if charge.has_room() {
         Ok(())
     } else {
-        Err(NoRoom::Exhausted.into())
+        Err(ChargeError::Exhausted.into())
     }
 }
 
@@ -224,14 +224,16 @@ impl Export {
             let log = log
                 .filter(|log| log.stream.id().0 == part.stream)
                 .ok_or(mainstem_streams::Error::StreamNotFound)?;
-            let (found, next) = log.read(part.unread.start, self.remaining.min(CHUNK)).await?;
+            let (found, next) = log
+                .read(part.unread.start, self.remaining.min(MAX_READ_ENTRIES))
+                .await?;
             if next <= part.unread.start {
                 return Err(Kind::Unavailable.with("the replica is behind"));
             }
             entries.extend(found.into_iter().filter(|entry| entry.position < part.unread.end));
             part.unread.start = next;
         }
-        hold(&mut self.charge, entries.iter().map(Entry::bytes).sum())?;
+        charge_entries(&mut self.charge, entries.iter().map(Entry::bytes).sum())?;
         self.remaining -= entries.len();
         self.service
             .render(&self.actor, entries, usize::MAX, self.query.decode != Some(false))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_core::subject::is_internal;
 use mainstem_message::deaths::Deaths;
 use mainstem_message::{amqp, kafka};
@@ -37,14 +37,14 @@ pub(super) struct Entry {
 
 /// A constructor that takes a principal returns `None` for a message that it may not read.
 impl Entry {
-    pub(super) fn of_stream(message: &StoredMessage, who: &Principal) -> Option<Self> {
+    pub(super) fn from_stream(message: &StoredMessage, principal: &Principal) -> Option<Self> {
         let subject = &message.subject;
-        (who.may_read_stored(subject) && (is_internal(subject) || who.may_receive(subject)))
+        (principal.may_read_stored(subject) && (is_internal(subject) || principal.may_receive(subject)))
             .then(|| Self::new(message))
     }
 
-    pub(super) fn of_bucket(message: &StoredMessage, who: &Principal) -> Option<Self> {
-        let mut entry = Self::of_stream(message, who)?;
+    pub(super) fn from_bucket(message: &StoredMessage, principal: &Principal) -> Option<Self> {
+        let mut entry = Self::from_stream(message, principal)?;
         if let Some(key) = entry.address.splitn(3, '.').nth(2) {
             entry.address = key.to_owned();
         }
@@ -58,8 +58,8 @@ impl Entry {
         Some(entry)
     }
 
-    pub(super) fn of_retained(message: &StoredMessage, who: &Principal) -> Option<Self> {
-        let (address, qos) = retained_value(message, who)?;
+    pub(super) fn from_retained(message: &StoredMessage, principal: &Principal) -> Option<Self> {
+        let (address, qos) = retained_value(message, principal)?;
         let mut entry = Self {
             address,
             ..Self::new(message)
@@ -72,8 +72,8 @@ impl Entry {
     }
 
     /// The caller must have checked that `principal` may read the queue.
-    pub(super) fn of_queue(message: &StoredMessage, queue: &str, who: &Principal) -> Option<Self> {
-        if is_from_denied_topic(message, who) {
+    pub(super) fn from_queue(message: &StoredMessage, queue: &str, principal: &Principal) -> Option<Self> {
+        if is_from_denied_topic(message, principal) {
             return None;
         }
         let stored = amqp::Stored::read(&message.headers, queue);
@@ -99,7 +99,7 @@ impl Entry {
         let collected = format!(
             "{}{}",
             mainstem_queues::subject_of(queue),
-            mainstem_queues::TOPICS
+            mainstem_queues::TOPIC_INFIX
         );
         let death = Deaths::read(&message.headers)
             .0
@@ -129,7 +129,7 @@ impl Entry {
         })
     }
 
-    pub(super) fn of_record(record: Record, topic: &str, partition: i32) -> Self {
+    pub(super) fn from_record(record: Record, topic: &str, partition: i32) -> Self {
         Self {
             position: record.offset as u64,
             partition: Some(partition),
@@ -176,7 +176,11 @@ impl Entry {
     }
 
     pub(super) fn header(&self, name: &str) -> Option<&[u8]> {
-        self.headers.iter().rfind(|(own, _)| own == name)?.1.as_deref()
+        self.headers
+            .iter()
+            .rfind(|(header_name, _)| header_name == name)?
+            .1
+            .as_deref()
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -191,12 +195,12 @@ impl Entry {
 
 /// Whether a queue's message was originally published to a subject that a deny rule covers. Another user's binding can route it
 /// into the queue.
-pub(super) fn is_from_denied_topic(message: &StoredMessage, who: &Principal) -> bool {
+pub(super) fn is_from_denied_topic(message: &StoredMessage, principal: &Principal) -> bool {
     let is_denied = |exchange: &str, key: &[u8]| {
-        exchange == topics::EXCHANGE && who.denies_any(&topics::subject_of(key), Reach::All)
+        exchange == topics::EXCHANGE && principal.denies_any(&topics::subject_of(key), WildcardScope::All)
     };
-    who.is_restricted()
-        && (who.denies_collected(&message.subject)
+    principal.is_restricted()
+        && (principal.denies_collected(&message.subject)
             || mainstem_message::route(&message.headers)
                 .is_some_and(|(exchange, key)| is_denied(&exchange, &key))
             || Deaths::read(&message.headers).0.iter().any(|death| {

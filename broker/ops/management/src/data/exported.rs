@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use mainstem_message::{amqp, kafka};
-use wire_amqp::{MAX_SHORT_BYTES, Properties, ShortBytes, Table, Value};
+use wire_amqp::{MAX_SHORT_STRING_BYTES, Properties, ShortBytes, Table, Value};
 
 use super::model::{ExportedData, ExportedMessage};
 use super::require;
@@ -99,12 +99,12 @@ impl Exported {
         let text = |name: &str| {
             self.properties
                 .get(name)
-                .map(|text| short(text.as_bytes()))
+                .map(|text| short_bytes(text.as_bytes()))
                 .transpose()
         };
         let mut fields = Vec::new();
         for (name, value) in &self.headers {
-            short(name.as_bytes())?;
+            short_bytes(name.as_bytes())?;
             let value = match value {
                 Some(bytes) if str::from_utf8(bytes).is_ok() => Value::Text(bytes),
                 Some(bytes) => Value::Bytes(bytes),
@@ -121,7 +121,7 @@ impl Exported {
             delivery_mode: persistent.map(|flag| if flag == "true" { 2 } else { 1 }),
             priority: self.number("priority")?,
             correlation_id: match &binary_id {
-                Some(id) => Some(short(id)?),
+                Some(id) => Some(short_bytes(id)?),
                 None => text("correlation_id")?,
             },
             reply_to: text("reply_to")?,
@@ -164,9 +164,9 @@ fn base64(text: &str) -> Result<Vec<u8>> {
         .map_err(|error| Kind::Invalid.with(format!("invalid base64: {error}")))
 }
 
-pub(super) fn short(bytes: &[u8]) -> Result<ShortBytes<'_>> {
+pub(super) fn short_bytes(bytes: &[u8]) -> Result<ShortBytes<'_>> {
     require(
-        bytes.len() <= MAX_SHORT_BYTES,
+        bytes.len() <= MAX_SHORT_STRING_BYTES,
         "an AMQP name or property is longer than 255 bytes",
     )?;
     Ok(ShortBytes(bytes))

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::extract::Query;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use front_http_common::Acting;
+use front_http_common::RequestActor;
 use utoipa_axum::routes;
 
 use super::browse::Export;
@@ -35,7 +35,7 @@ pub(crate) fn routes() -> Routes {
     params(MessageQuery), responses((status = 200, body = MessagePage)))]
 async fn browse_messages(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Query(query): Query<MessageQuery>,
 ) -> Result<Json<MessagePage>> {
     service.messages(&actor, &query).await.map(Json)
@@ -46,7 +46,7 @@ async fn browse_messages(
     params(MessageQuery), responses((status = 200, body = Message, content_type = "application/x-ndjson")))]
 async fn export_messages(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Query(query): Query<MessageQuery>,
 ) -> Result<Response> {
     let lines = futures_util::stream::try_unfold(service.export_messages(&actor, query).await?, next_lines);
@@ -76,7 +76,7 @@ async fn next_lines(mut export: Export) -> Result<Option<(Vec<u8>, Export)>, axu
     params(ImportQuery), request_body = ExportedMessage, responses((status = 200, body = Imported)))]
 async fn import_message(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Query(query): Query<ImportQuery>,
     Json(body): Json<ExportedMessage>,
 ) -> Result<Json<Imported>> {
@@ -88,7 +88,7 @@ async fn import_message(
     request_body = NewMessage, responses((status = 200, body = Published)))]
 async fn publish_message(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Json(body): Json<NewMessage>,
 ) -> Result<Json<Published>> {
     service.publish_message(&actor, &body).await.map(Json)
@@ -99,7 +99,7 @@ async fn publish_message(
     request_body = Replay, responses((status = 200, body = Replayed)))]
 async fn replay_dead_letters(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Json(body): Json<Replay>,
 ) -> Result<Json<Replayed>> {
     service.replay_dead_letters(&actor, &body).await.map(Json)
@@ -110,7 +110,7 @@ async fn replay_dead_letters(
     request_body = Reset, responses((status = 200, body = OffsetChanges)))]
 async fn reset_offsets(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Json(body): Json<Reset>,
 ) -> Result<Json<OffsetChanges>> {
     service.reset_offsets(&actor, &body).await.map(Json)
@@ -121,7 +121,7 @@ async fn reset_offsets(
     params(RetainedQuery), responses((status = 200, body = RetainedPage)))]
 async fn list_retained(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Query(query): Query<RetainedQuery>,
 ) -> Result<Json<RetainedPage>> {
     service.retained_levels(&actor, &query).await.map(Json)
@@ -132,7 +132,7 @@ async fn list_retained(
     params(ListQuery), responses((status = 200, body = Page<SchemaSubject>)))]
 async fn list_schemas(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     List(query): List,
 ) -> Result<Json<Page<SchemaSubject>>> {
     service.schemas(&actor, query).await.map(Json)
@@ -143,7 +143,7 @@ async fn list_schemas(
     params(SchemaQuery), responses((status = 200, body = SchemaVersion)))]
 async fn get_schema(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Query(query): Query<SchemaQuery>,
 ) -> Result<Json<SchemaVersion>> {
     service.schema_version(&actor, &query).await.map(Json)
@@ -154,7 +154,7 @@ async fn get_schema(
     params(FlowQuery), responses((status = 200, body = Flow)))]
 async fn get_flow(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Query(query): Query<FlowQuery>,
 ) -> Result<Json<Flow>> {
     service.flow(&actor, &query).await.map(Json)

@@ -10,7 +10,7 @@ use mainstem_record::Origin;
 use mainstem_streams::StreamKind;
 use wire_amqp::Properties;
 
-use super::exported::{Exported, short};
+use super::exported::{Exported, short_bytes};
 use super::model::{ExportedMessage, ImportQuery, Imported, SourceKind};
 use super::publish::check_subject;
 use super::{authorize, require};
@@ -25,7 +25,7 @@ impl Service {
         query: &ImportQuery,
         message: ExportedMessage,
     ) -> Result<Imported> {
-        let who = actor.principal();
+        let principal = actor.principal();
         let name = &query.name;
         let target = if query.kind == SourceKind::Retained {
             message.address.clone()
@@ -35,17 +35,23 @@ impl Service {
         let work = async {
             let message = Exported::decode(message)?;
             match query.kind {
-                SourceKind::Queue => self.import_to_queue(who, name, &message).await,
-                SourceKind::Topic => self.import_to_topic(who, name, &message).await,
-                SourceKind::Retained => self.import_retained(who, &message).await,
+                SourceKind::Queue => self.import_to_queue(principal, name, &message).await,
+                SourceKind::Topic => self.import_to_topic(principal, name, &message).await,
+                SourceKind::Retained => self.import_retained(principal, &message).await,
                 SourceKind::Stream => {
-                    self.import_to_stream(who, name, ("stream", name), &message.address, &message)
+                    self.import_to_stream(principal, name, ("stream", name), &message.address, &message)
                         .await
                 }
                 SourceKind::Bucket => {
                     let subject = format!("$KV.{name}.{}", message.address);
-                    self.import_to_stream(who, &format!("KV_{name}"), ("bucket", name), &subject, &message)
-                        .await
+                    self.import_to_stream(
+                        principal,
+                        &format!("KV_{name}"),
+                        ("bucket", name),
+                        &subject,
+                        &message,
+                    )
+                    .await
                 }
             }
         };
@@ -54,32 +60,39 @@ impl Service {
     }
 
     /// Bypasses the exchanges, which would route the message to other queues by its key or its `CC` header.
-    async fn import_to_queue(&self, who: &Principal, name: &str, message: &Exported) -> Result<Imported> {
-        permissions::publish(who, "", name.as_bytes())?;
-        let queue = self.find_stream(who, &stream_of(name), ("queue", name)).await?;
+    async fn import_to_queue(
+        &self,
+        principal: &Principal,
+        name: &str,
+        message: &Exported,
+    ) -> Result<Imported> {
+        permissions::publish(principal, "", name.as_bytes())?;
+        let queue = self
+            .find_stream(principal, &stream_of(name), ("queue", name))
+            .await?;
         let payload = message.payload();
-        if payload.len() > who.max_payload() {
+        if payload.len() > principal.max_payload() {
             return Err(Kind::TooLarge.with(format!(
                 "the message exceeds max_payload of {} bytes",
-                who.max_payload()
+                principal.max_payload()
             )));
         }
         let mut omitted = Vec::new();
         let exported = message.amqp_properties()?;
         let mut properties = Properties::parse(&exported).map_err(|error| Kind::Invalid.with(error))?;
         // Consumers rely on the broker to have checked `user_id`.
-        let user = who.user().unwrap_or("guest").as_bytes();
+        let user = principal.user().unwrap_or("guest").as_bytes();
         if properties.user_id.take_if(|id| id.0 != user).is_some() {
             omitted.push("user_id".to_owned());
         }
         let key = message.address.as_bytes();
         let mut route = message.exchange().filter(|exchange| !exchange.is_empty());
         if let Some(exchange) = route {
-            short(exchange.as_bytes()).and(short(key))?;
+            short_bytes(exchange.as_bytes()).and(short_bytes(key))?;
         }
         // Dead-lettering routes by this exchange and key, so keep them only if the user may publish there.
         if route
-            .take_if(|exchange| permissions::publish(who, exchange, key).is_err())
+            .take_if(|exchange| permissions::publish(principal, exchange, key).is_err())
             .is_some()
         {
             omitted.push("route".to_owned());
@@ -98,16 +111,21 @@ impl Service {
         })
     }
 
-    async fn import_to_topic(&self, who: &Principal, name: &str, message: &Exported) -> Result<Imported> {
+    async fn import_to_topic(
+        &self,
+        principal: &Principal,
+        name: &str,
+        message: &Exported,
+    ) -> Result<Imported> {
         let store = self.store()?;
-        let scope = store.topics.scope(who);
+        let scope = store.topics.scope(principal);
         let topic = scope.open_topic(name, false).await?;
         let headers = message.record_headers()?;
         let headers: Vec<_> = headers
             .iter()
             .map(|(name, value)| (name.as_bytes(), value.as_deref()))
             .collect();
-        let entry = wire_kafka::Entry {
+        let entry = wire_kafka::RecordContents {
             timestamp_ms: store.topics.now_ms(),
             key: message.key.as_deref(),
             value: message.value.as_deref(),
@@ -123,25 +141,25 @@ impl Service {
 
     async fn import_to_stream(
         &self,
-        who: &Principal,
+        principal: &Principal,
         stream: &str,
-        (what, name): (&str, &str),
+        (noun, name): (&str, &str),
         subject: &str,
         message: &Exported,
     ) -> Result<Imported> {
-        check_subject(who, subject.as_bytes(), subject)?;
+        check_subject(principal, subject.as_bytes(), subject)?;
         authorize(
-            StreamKind::of_reserved_name(stream).is_none(),
+            StreamKind::from_reserved_name(stream).is_none(),
             "import into the internal stream",
             stream,
         )?;
-        let stream = self.find_stream(who, stream, (what, name)).await?;
+        let stream = self.find_stream(principal, stream, (noun, name)).await?;
         let config = self.store()?.streams.config(stream.account(), stream.name());
         let mut filters = config.iter().flat_map(|config| &config.subjects);
         // Otherwise another stream, or none, would get the message.
         require(
             filters.any(|filter| subject::is_subset(subject.as_bytes(), filter.as_bytes())),
-            &format!("{what} {name:?} does not capture the subject {subject:?}"),
+            &format!("{noun} {name:?} does not capture the subject {subject:?}"),
         )?;
         let block = sanitize(&message.block()?);
         let publish = nats::Publish {
@@ -150,7 +168,7 @@ impl Service {
             payload: message.payload(),
             ..nats::Publish::default()
         };
-        let client = nats::Client::connect(&self.clients, who);
+        let client = nats::Client::connect(&self.clients, principal);
         let receipt = client.publish(&publish).await?.await?;
         Ok(Imported {
             duplicate: receipt.duplicate,
@@ -158,10 +176,10 @@ impl Service {
         })
     }
 
-    async fn import_retained(&self, who: &Principal, message: &Exported) -> Result<Imported> {
+    async fn import_retained(&self, principal: &Principal, message: &Exported) -> Result<Imported> {
         let qos = message.number("qos")?.unwrap_or(1);
         let block = message.block()?;
-        let mut client = self.mqtt_publisher(who, &message.address).await?;
+        let mut client = self.mqtt_publisher(principal, &message.address).await?;
         client
             .retain(&message.address, qos, &block, message.payload())
             .await?;

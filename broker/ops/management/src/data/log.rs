@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_core::subject::is_valid_filter;
 use mainstem_mqtt_store::admin::inspect::{RETAINED_STREAM, retained_filters};
-use mainstem_queues::Wish;
+use mainstem_queues::QueueDeclaration;
 use mainstem_routing::UNDELIVERABLE_STREAM;
 use mainstem_streams::{StoredMessage, StreamKind, StreamRef};
 use mainstem_topics::Topic;
@@ -19,7 +19,7 @@ use super::{Bounds, Read, Wait, authorize, require};
 use crate::{Error, Kind, Result, Service};
 
 /// Maximum entries per read.
-pub(super) const CHUNK: usize = 1024;
+pub(super) const MAX_READ_ENTRIES: usize = 1024;
 /// Assumed record size, used to convert an entry limit to bytes, because partitions are read by size.
 const RECORD_BYTES: usize = 2048;
 
@@ -76,14 +76,16 @@ impl Service {
             SourceKind::Stream => {
                 // Internal streams hold other users' messages, sessions and logins.
                 authorize(
-                    StreamKind::of_reserved_name(name).is_none() || name == UNDELIVERABLE_STREAM,
+                    StreamKind::from_reserved_name(name).is_none() || name == UNDELIVERABLE_STREAM,
                     "read the internal stream",
                     name,
                 )?;
                 self.find_stream(principal, name, ("stream", name)).await?
             }
             SourceKind::Queue => {
-                store.queues.check_subscription(principal, &Wish::named(name))?;
+                store
+                    .queues
+                    .check_subscription(principal, &QueueDeclaration::named(name))?;
                 self.find_stream(principal, &mainstem_queues::stream_of(name), ("queue", name))
                     .await?
             }
@@ -125,7 +127,7 @@ impl Service {
         &self,
         principal: &Principal,
         stream: &str,
-        (what, name): (&str, &str),
+        (noun, name): (&str, &str),
     ) -> Result<StreamRef> {
         let (store, account) = (self.store()?, &principal.account().name);
         authorize(
@@ -134,7 +136,7 @@ impl Service {
             account,
         )?;
         match store.streams.look_up(account, stream).await {
-            Err(mainstem_streams::Error::StreamNotFound) => Err(Error::not_found(what, name)),
+            Err(mainstem_streams::Error::StreamNotFound) => Err(Error::not_found(noun, name)),
             found => Ok(found?),
         }
     }
@@ -164,7 +166,7 @@ impl Log<'_> {
         let Some(partition) = self.partition else {
             return self
                 .service
-                .ask_replica(
+                .call_replica(
                     &self.stream,
                     &Bounds {
                         stream: self.stream.id().0,
@@ -196,10 +198,10 @@ impl Log<'_> {
         }
         let (messages, next) = self.read_stored(from, limit).await?;
         let entries = messages.iter().filter_map(|message| match self.kind {
-            SourceKind::Queue => Entry::of_queue(message, &self.name, self.principal),
-            SourceKind::Bucket => Entry::of_bucket(message, self.principal),
-            SourceKind::Retained => Entry::of_retained(message, self.principal),
-            SourceKind::Stream | SourceKind::Topic => Entry::of_stream(message, self.principal),
+            SourceKind::Queue => Entry::from_queue(message, &self.name, self.principal),
+            SourceKind::Bucket => Entry::from_bucket(message, self.principal),
+            SourceKind::Retained => Entry::from_retained(message, self.principal),
+            SourceKind::Stream | SourceKind::Topic => Entry::from_stream(message, self.principal),
         });
         Ok((entries.collect(), next))
     }
@@ -208,7 +210,7 @@ impl Log<'_> {
     pub(super) async fn read_stored(&self, from: u64, limit: usize) -> Result<(Vec<StoredMessage>, u64)> {
         let (rows, next) = self
             .service
-            .ask_replica(&self.stream, &self.request(from, limit))
+            .call_replica(&self.stream, &self.request(from, limit))
             .await?;
         Ok((rows.into_iter().map(|row| row.0).collect(), next))
     }
@@ -218,7 +220,7 @@ impl Log<'_> {
         // The leader applies deny rules by user name, and a system user has none in another account.
         let is_unfiltered = store.streams.is_clustered()
             && self.principal.user().is_none()
-            && self.principal.denies_any(b">", Reach::All);
+            && self.principal.denies_any(b">", WildcardScope::All);
         authorize(
             !is_unfiltered,
             "read another account's topic under deny rules; browse the stream",
@@ -245,7 +247,7 @@ impl Log<'_> {
             .records
             .into_iter()
             .take(limit)
-            .map(|record| Entry::of_record(record, &self.name, partition));
+            .map(|record| Entry::from_record(record, &self.name, partition));
         Ok((entries.collect(), next as u64))
     }
 
@@ -259,7 +261,7 @@ impl Log<'_> {
         match logs.first().zip(positions.first()) {
             Some((log, from)) if cursors.is_empty() => {
                 log.service
-                    .ask_replica(
+                    .call_replica(
                         &log.stream,
                         &Wait {
                             read: log.request(*from, 1),
@@ -284,12 +286,14 @@ impl Log<'_> {
     /// Whether permissions may hide messages from reads. The result ignores what is stored, so that it reveals nothing about it.
     pub(super) fn is_restricted(&self) -> bool {
         match self.kind {
-            SourceKind::Topic | SourceKind::Queue => self.principal.denies_any(b">", Reach::Topics),
+            SourceKind::Topic | SourceKind::Queue => self.principal.denies_any(b">", WildcardScope::Topics),
             SourceKind::Bucket => !self
                 .principal
-                .may_receive_all(format!("$KV.{}.>", self.name).as_bytes(), Reach::All),
+                .may_receive_all(format!("$KV.{}.>", self.name).as_bytes(), WildcardScope::All),
             SourceKind::Stream if self.name == UNDELIVERABLE_STREAM => self.principal.is_restricted(),
-            SourceKind::Stream | SourceKind::Retained => !self.principal.may_receive_all(b">", Reach::All),
+            SourceKind::Stream | SourceKind::Retained => {
+                !self.principal.may_receive_all(b">", WildcardScope::All)
+            }
         }
     }
 

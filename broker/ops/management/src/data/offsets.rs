@@ -58,7 +58,7 @@ impl Service {
 
     async fn reset_group(
         &self,
-        who: &Principal,
+        principal: &Principal,
         group: &str,
         topic: &str,
         reset: &Reset,
@@ -68,7 +68,7 @@ impl Service {
             "a group name has 1 to 32767 bytes",
         )?;
         let store = self.store()?;
-        let scope = store.topics.scope(who);
+        let scope = store.topics.scope(principal);
         authorize(
             scope.check_forwarder_group(group).is_ok(),
             "move the position of the forwarder",
@@ -80,7 +80,7 @@ impl Service {
             partition: reset.partition,
             ..MessageQuery::default()
         };
-        let logs = self.logs(who, &query).await?;
+        let logs = self.logs(principal, &query).await?;
         let positions: Vec<_> = logs.iter().map(|log| new_position(log, reset)).collect();
         let positions = try_join_all(positions).await?;
         let commit = Commit {
@@ -96,7 +96,7 @@ impl Service {
         };
         let node = scope.coordinator().await?;
         let previous = self
-            .ask(node, &commit)
+            .call_node(node, &commit)
             .await
             .inspect_err(|_| store.topics.forget_coordinator(&commit.account, node))?;
         let changes = commit.offsets.into_iter().zip(previous);
@@ -112,15 +112,15 @@ impl Service {
     /// Resets a JetStream consumer through the JetStream API, so that its permission and deliver-policy rules apply.
     async fn reset_consumer(
         &self,
-        who: &Principal,
+        principal: &Principal,
         consumer: &str,
         stream: &str,
         reset: &Reset,
     ) -> Result<Vec<OffsetChange>> {
         require(!consumer.contains(['.', '*', '>']), "invalid consumer name")?;
         let (log, client) = (
-            self.log(who, SourceKind::Stream, stream).await?,
-            nats::Client::connect(&self.clients, who),
+            self.log(principal, SourceKind::Stream, stream).await?,
+            nats::Client::connect(&self.clients, principal),
         );
         let info = client
             .api(&format!("CONSUMER.INFO.{stream}.{consumer}"), &Value::Null)

@@ -135,7 +135,7 @@ impl Renderer {
             return Ok(None);
         };
         if self.decoded_bytes > MAX_DECODED_BYTES || self.schemas.len() > MAX_SCHEMAS {
-            return Err(Code::TooLarge.because("too much to decode at once: read fewer messages"));
+            return Err(Code::TooLarge.with_message("too much to decode at once: read fewer messages"));
         }
         let (number, schema) = match self.schemas.get(&id) {
             Some(known) => known.clone(),

@@ -19,13 +19,15 @@ impl Service {
         let kind = format!("{:?}", message.kind).to_lowercase();
         let work = async {
             message.check_fields(&kind)?;
-            let (who, value) = (actor.principal(), self.encode_payload(actor, message).await?);
+            let (principal, value) = (actor.principal(), self.encode_payload(actor, message).await?);
             let payload = value.as_deref().unwrap_or_default();
             match message.kind {
-                AddressKind::Subject => self.publish_nats(who, message, payload).await,
-                AddressKind::Mqtt => self.publish_mqtt(who, message, payload).await,
-                AddressKind::Topic => self.publish_kafka(who, message, value.as_deref()).await,
-                AddressKind::Exchange | AddressKind::Queue => self.publish_amqp(who, message, payload).await,
+                AddressKind::Subject => self.publish_nats(principal, message, payload).await,
+                AddressKind::Mqtt => self.publish_mqtt(principal, message, payload).await,
+                AddressKind::Topic => self.publish_kafka(principal, message, value.as_deref()).await,
+                AddressKind::Exchange | AddressKind::Queue => {
+                    self.publish_amqp(principal, message, payload).await
+                }
             }
         };
         audit_publish(actor, &format!("{kind}.publish"), &message.name, work).await
@@ -61,8 +63,13 @@ impl Service {
         mainstem_schema_registry::compute(encode).await?.map(Some)
     }
 
-    async fn publish_nats(&self, who: &Principal, message: &NewMessage, payload: &[u8]) -> Result<Published> {
-        check_subject(who, message.name.as_bytes(), &message.name)?;
+    async fn publish_nats(
+        &self,
+        principal: &Principal,
+        message: &NewMessage,
+        payload: &[u8],
+    ) -> Result<Published> {
+        check_subject(principal, message.name.as_bytes(), &message.name)?;
         let reply = message.reply_to.as_deref().unwrap_or_default();
         // With a reserved reply subject, a responder would call the broker's API on the operator's behalf.
         authorize(
@@ -70,7 +77,7 @@ impl Service {
             "request a reply on the reserved address",
             reply,
         )?;
-        let client = nats::Client::connect(&self.clients, who);
+        let client = nats::Client::connect(&self.clients, principal);
         let publish = nats::Publish {
             subject: &message.name,
             reply,
@@ -86,19 +93,24 @@ impl Service {
         })
     }
 
-    pub(super) async fn mqtt_publisher(&self, who: &Principal, topic: &str) -> Result<mqtt::Client> {
+    pub(super) async fn mqtt_publisher(&self, principal: &Principal, topic: &str) -> Result<mqtt::Client> {
         let mut subject = Vec::new();
         address::to_subject(topic.as_bytes(), &mut subject);
-        check_subject(who, &subject, topic)?;
+        check_subject(principal, &subject, topic)?;
         let options = mqtt::Connect {
             clean: true,
             ..mqtt::Connect::default()
         };
-        Ok(mqtt::Client::connect(&self.clients, who, &options).await?)
+        Ok(mqtt::Client::connect(&self.clients, principal, &options).await?)
     }
 
-    async fn publish_mqtt(&self, who: &Principal, message: &NewMessage, payload: &[u8]) -> Result<Published> {
-        let mut client = self.mqtt_publisher(who, &message.name).await?;
+    async fn publish_mqtt(
+        &self,
+        principal: &Principal,
+        message: &NewMessage,
+        payload: &[u8],
+    ) -> Result<Published> {
+        let mut client = self.mqtt_publisher(principal, &message.name).await?;
         let publish = mqtt::Publish {
             topic: &message.name,
             qos: message.qos.unwrap_or(client.max_qos.min(1)),
@@ -118,7 +130,7 @@ impl Service {
 
     async fn publish_kafka(
         &self,
-        who: &Principal,
+        principal: &Principal,
         message: &NewMessage,
         value: Option<&[u8]>,
     ) -> Result<Published> {
@@ -128,13 +140,13 @@ impl Service {
             .iter()
             .map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())))
             .collect();
-        let entry = wire_kafka::Entry {
+        let entry = wire_kafka::RecordContents {
             timestamp_ms: store.topics.now_ms(),
             key: message.key.as_deref().map(str::as_bytes),
             value,
             headers: &headers,
         };
-        let scope = store.topics.scope(who);
+        let scope = store.topics.scope(principal);
         let topic = scope.open_topic(&message.name, false).await?;
         let producing = scope
             .produce(&topic, &[(message.partition.map(i32::from), entry)])
@@ -147,9 +159,14 @@ impl Service {
         })
     }
 
-    async fn publish_amqp(&self, who: &Principal, message: &NewMessage, payload: &[u8]) -> Result<Published> {
+    async fn publish_amqp(
+        &self,
+        principal: &Principal,
+        message: &NewMessage,
+        payload: &[u8],
+    ) -> Result<Published> {
         let (exchange, key) = route(message.kind, &message.name, message.key.as_deref());
-        mainstem_queues::permissions::publish(who, exchange, key.as_bytes())?;
+        mainstem_queues::permissions::publish(principal, exchange, key.as_bytes())?;
         let headers = amqp::table(
             &message
                 .user_headers()
@@ -160,15 +177,15 @@ impl Service {
         let expiration = message.expiry_ms.map(|ms| ms.to_string());
         let properties = Properties {
             headers: Table::new(&headers).ok().filter(|table| !table.is_empty()),
-            content_type: short(&message.content_type)?,
-            correlation_id: short(&message.correlation_id)?,
-            reply_to: short(&message.reply_to)?,
-            expiration: short(&expiration)?,
+            content_type: short_bytes(&message.content_type)?,
+            correlation_id: short_bytes(&message.correlation_id)?,
+            reply_to: short_bytes(&message.reply_to)?,
+            expiration: short_bytes(&expiration)?,
             priority: message.priority,
             delivery_mode: Some(2),
             ..Properties::default()
         };
-        let mut client = amqp::Client::connect(&self.clients, who, "/").await?;
+        let mut client = amqp::Client::connect(&self.clients, principal, "/").await?;
         client
             .publish(&amqp::Publish {
                 exchange,
@@ -193,19 +210,19 @@ pub(super) fn route<'a>(kind: AddressKind, name: &'a str, key: Option<&'a str>) 
 }
 
 /// Checks publish permission, and rejects the broker's API subjects, which would let an operator perform administrator actions.
-pub(super) fn check_subject(who: &Principal, subject: &[u8], name: &str) -> Result<()> {
+pub(super) fn check_subject(principal: &Principal, subject: &[u8], name: &str) -> Result<()> {
     authorize(
         is_republish_target(subject) && !subject.starts_with(subject::CORRELATED),
         "publish to the reserved address",
         name,
     )?;
-    authorize(who.may_publish(subject), "publish to", name)
+    authorize(principal.may_publish(subject), "publish to", name)
 }
 
-fn short(text: &Option<String>) -> Result<Option<ShortBytes<'_>>> {
+fn short_bytes(text: &Option<String>) -> Result<Option<ShortBytes<'_>>> {
     Ok(text
         .as_deref()
-        .map(amqp::short)
+        .map(amqp::check_short_string)
         .transpose()?
         .map(|text| ShortBytes(text.as_bytes())))
 }

@@ -21,9 +21,9 @@ use super::model::{Replay, Replayed, SourceKind};
 use super::{Remove, authorize, text};
 use crate::{Error, Kind, Result, Service};
 
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 /// Time budget per request. Once it is spent, the request returns a cursor instead of starting another batch.
-const SLICE: Duration = Duration::from_secs(3);
+const TIME_BUDGET: Duration = Duration::from_secs(3);
 const MAX_REASONS: usize = 10;
 const COUNT_HEADER: &str = "x-replay-count";
 
@@ -42,18 +42,18 @@ impl Service {
             .await
     }
 
-    async fn replay(&self, who: &Principal, request: &Replay) -> Result<Replayed> {
-        let log = self.log(who, SourceKind::Queue, &request.queue).await?;
+    async fn replay(&self, principal: &Principal, request: &Replay) -> Result<Replayed> {
+        let log = self.log(principal, SourceKind::Queue, &request.queue).await?;
         let (mut unread, mut report, deadline) = (
             selection(&log, request).await?,
             Replayed::default(),
-            Instant::now() + SLICE,
+            Instant::now() + TIME_BUDGET,
         );
         while !unread.is_empty() && Instant::now() < deadline {
-            let (mut letters, next) = log.read_stored(unread.start, BATCH).await?;
+            let (mut letters, next) = log.read_stored(unread.start, BATCH_SIZE).await?;
             letters.retain(|letter| letter.seq < unread.end);
             unread.start = next;
-            for outcome in self.move_letters(who, &log.stream, &letters).await? {
+            for outcome in self.move_dead_letters(principal, &log.stream, &letters).await? {
                 match outcome {
                     Ok(()) => report.replayed += 1,
                     Err(error) if request.position.is_some() => return Err(error),
@@ -69,21 +69,21 @@ impl Service {
         Ok(report)
     }
 
-    async fn move_letters(
+    async fn move_dead_letters(
         &self,
-        who: &Principal,
+        principal: &Principal,
         source: &StreamRef,
         letters: &[StoredMessage],
     ) -> Result<Vec<Result<()>>> {
         let store = self.store()?;
-        if !letters.is_empty() && store.queues.counts(source).await?.held > 0 {
+        if !letters.is_empty() && store.queues.counts(source).await?.unacked > 0 {
             return Err(Kind::Conflict.with(
                 "a consumer holds messages of this queue, which would be processed twice: stop it first",
             ));
         }
         let copies: Vec<_> = letters
             .iter()
-            .map(|letter| self.copy_letter(who, source, letter))
+            .map(|letter| self.copy_dead_letter(principal, source, letter))
             .collect();
         let outcomes = join_all(copies).await;
         let sequences: Vec<_> = letters
@@ -93,8 +93,8 @@ impl Service {
             .map(|(letter, _)| letter.seq)
             .collect();
         // Reading never removes messages from a stream queue.
-        if !sequences.is_empty() && !store.queues.is_log(source) {
-            self.ask_leader(
+        if !sequences.is_empty() && !store.queues.is_stream_queue(source) {
+            self.call_leader(
                 source,
                 &Remove {
                     stream: source.id().0,
@@ -106,10 +106,15 @@ impl Service {
         Ok(outcomes)
     }
 
-    async fn copy_letter(&self, who: &Principal, source: &StreamRef, letter: &StoredMessage) -> Result<()> {
+    async fn copy_dead_letter(
+        &self,
+        principal: &Principal,
+        source: &StreamRef,
+        letter: &StoredMessage,
+    ) -> Result<()> {
         let (store, own_name, deaths) = (self.store()?, name_of(source), Deaths::read(&letter.headers));
         authorize(
-            !is_from_denied_topic(letter, who),
+            !is_from_denied_topic(letter, principal),
             "read some topics in queue",
             &own_name,
         )?;
@@ -118,9 +123,9 @@ impl Service {
             .first()
             .filter(|death| *death.queue != *own_name)
             .ok_or_else(|| Kind::Conflict.with("the message is not a dead letter"))?;
-        permissions::publish(who, "", death.queue.as_bytes())?;
+        permissions::publish(principal, "", death.queue.as_bytes())?;
         let queue = self
-            .find_stream(who, &stream_of(&death.queue), ("queue", &death.queue))
+            .find_stream(principal, &stream_of(&death.queue), ("queue", &death.queue))
             .await?;
 
         let block = deaths.write(

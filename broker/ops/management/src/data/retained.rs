@@ -9,12 +9,12 @@ use mainstem_mqtt_store::admin::inspect::retained_value;
 use tokio::time::Instant;
 
 use super::entry::Entry;
-use super::log::{CHUNK, Log};
+use super::log::{Log, MAX_READ_ENTRIES};
 use super::model::{MessageQuery, RetainedLevel, RetainedPage, RetainedQuery, SourceKind};
 use super::require;
 use crate::{Result, Service};
 
-const SCAN_TIME: Duration = Duration::from_secs(10);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_TOPICS: usize = 4_000_000;
 const PAGE_BYTES: usize = 16 << 20;
 const PREVIEW_BYTES: usize = 256;
@@ -95,18 +95,18 @@ impl Service {
 
 impl Levels {
     /// Scans the retained messages. Returns `false` if a time or size limit ended the scan early.
-    async fn scan(&mut self, log: &Log<'_>, who: &Principal) -> Result<bool> {
-        let (mut unread, deadline) = (log.bounds(None).await?, Instant::now() + SCAN_TIME);
+    async fn scan(&mut self, log: &Log<'_>, principal: &Principal) -> Result<bool> {
+        let (mut unread, deadline) = (log.bounds(None).await?, Instant::now() + SCAN_TIMEOUT);
         // A value replaced during the scan moves past the scan's end, so follow up with shorter scans.
         for _ in 0..3 {
             while !unread.is_empty() {
                 if Instant::now() > deadline || self.counted.len() > MAX_TOPICS {
                     return Ok(false);
                 }
-                let (rows, next) = log.read_stored(unread.start, CHUNK).await?;
+                let (rows, next) = log.read_stored(unread.start, MAX_READ_ENTRIES).await?;
                 for row in &rows {
-                    if let Some((topic, _)) = retained_value(row, who) {
-                        self.add(&topic, || Entry::of_retained(row, who));
+                    if let Some((topic, _)) = retained_value(row, principal) {
+                        self.add(&topic, || Entry::from_retained(row, principal));
                     }
                 }
                 unread.start = next;

@@ -17,17 +17,17 @@ impl Service {
 
     /// Lists each subject with its latest version.
     pub async fn schemas(&self, actor: &Actor, query: ListQuery) -> Result<Page<SchemaSubject>> {
-        query.key(&["name"])?;
+        query.sort_key(&["name"])?;
         let list = move |view: &View| -> Result<Page<SchemaSubject>, registry::Error> {
             let matcher = query.matcher();
             let mut names: Vec<_> = view
                 .subjects(ALL_CONTEXTS, Deleted::Exclude)
                 .filter(|name| matcher.matches(name))
                 .collect();
-            names.sort_unstable_by(|one, other| query.direct(one.cmp(other)));
+            names.sort_unstable_by(|one, other| query.apply_direction(one.cmp(other)));
             let total = names.len();
             let items = query
-                .cut(names)
+                .take_page(names)
                 .into_iter()
                 .map(|name| summarize(view, &view.version(name, VersionId::Latest, false)?));
             Ok(Page {

@@ -18,14 +18,14 @@ use crate::{Kind, Result, Service};
 
 impl Service {
     /// Runs a call on this node's replica if it has one and it is available, otherwise on the leader.
-    pub(super) async fn ask_replica<C: NodeCall>(&self, stream: &StreamRef, call: &C) -> Result<C::Reply> {
+    pub(super) async fn call_replica<C: NodeCall>(&self, stream: &StreamRef, call: &C) -> Result<C::Reply> {
         if self.store()?.streams.has_replica(stream.account(), stream.name()) {
             match call.clone().run(self).await {
                 Err(error) if error.kind == Kind::Unavailable => {}
                 result => return result,
             }
         }
-        self.ask_leader(stream, call).await
+        self.call_leader(stream, call).await
     }
 }
 
@@ -51,7 +51,7 @@ impl NodeCall for Bounds {
         let (account, name) = (stream.account(), stream.name());
         streams.catch_up(account, name).await?;
         let start = streams.seq_at(account, name, self.since_ns.unwrap_or(0)).await?;
-        let end = streams.ends(account, name)?.stable_seq + 1;
+        let end = streams.bounds(account, name)?.stable_seq + 1;
         Ok(start.min(end)..end)
     }
 }
@@ -75,14 +75,14 @@ impl Read {
 impl NodeCall for Read {
     const NAME: &'static str = "messages.read";
     /// The messages, at most about 512 KiB, and the sequence at which to continue.
-    type Reply = (Vec<Row>, u64);
+    type Reply = (Vec<WireMessage>, u64);
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
         let mut tail = self.tail(service)?;
         let messages = tail.try_next(self.limit).await?;
         // If nothing else matches, this moves the position to the end.
         tail.has_next().await?;
-        Ok((messages.into_iter().map(Row).collect(), tail.position()))
+        Ok((messages.into_iter().map(WireMessage).collect(), tail.position()))
     }
 }
 
@@ -133,9 +133,9 @@ impl NodeCall for Remove {
 }
 
 /// A stored message, serialized with its bytes in Base64.
-pub(crate) struct Row(pub(super) StoredMessage);
+pub(crate) struct WireMessage(pub(super) StoredMessage);
 
-impl Serialize for Row {
+impl Serialize for WireMessage {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let StoredMessage {
             seq,
@@ -150,7 +150,7 @@ impl Serialize for Row {
     }
 }
 
-impl<'de> Deserialize<'de> for Row {
+impl<'de> Deserialize<'de> for WireMessage {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (seq, timestamp_ns, parts) = <(u64, u64, [String; 3])>::deserialize(deserializer)?;
         let [subject, headers, payload] = parts.map(|part| {

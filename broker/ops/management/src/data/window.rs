@@ -5,14 +5,14 @@ use std::mem::take;
 use std::ops::Range;
 
 use super::entry::Entry;
-use super::log::CHUNK;
+use super::log::MAX_READ_ENTRIES;
 use crate::Result;
 
 /// Bounds the work for one log, however many of its entries are hidden.
 const MAX_READS: usize = 128;
 
 #[derive(Clone, Copy)]
-pub(super) struct Extent {
+pub(super) struct PageLimits {
     pub(super) is_backward: bool,
     pub(super) entries: usize,
     pub(super) bytes: usize,
@@ -30,27 +30,27 @@ impl Window {
     /// entries' total size after each read, and may fail.
     pub(super) async fn fill<F>(
         mut unread: Range<u64>,
-        extent: Extent,
+        limits: PageLimits,
         read: impl Fn(u64, usize) -> F,
-        mut hold: impl FnMut(usize) -> Result<()>,
+        mut charge: impl FnMut(usize) -> Result<()>,
     ) -> Result<Self>
     where
         F: Future<Output = Result<(Vec<Entry>, u64)>>,
     {
-        let (mut entries, mut bytes, mut span) = (VecDeque::new(), 0, extent.entries as u64);
+        let (mut entries, mut bytes, mut span) = (VecDeque::new(), 0, limits.entries as u64);
         for _ in 0..MAX_READS {
-            if unread.is_empty() || entries.len() >= extent.entries || bytes >= extent.bytes {
+            if unread.is_empty() || entries.len() >= limits.entries || bytes >= limits.bytes {
                 break;
             }
             span = span.min(unread.end - unread.start);
-            let from = if extent.is_backward {
+            let from = if limits.is_backward {
                 unread.end - span
             } else {
                 unread.start
             };
-            let (mut found, next) = read(from, span.min(CHUNK as u64) as usize).await?;
+            let (mut found, next) = read(from, span.min(MAX_READ_ENTRIES as u64) as usize).await?;
             found.retain(|entry| entry.position < unread.end);
-            if !extent.is_backward {
+            if !limits.is_backward {
                 unread.start = next.clamp(from, unread.end);
             } else if next >= unread.end {
                 unread.end = from;
@@ -62,7 +62,7 @@ impl Window {
             }
             span = span.saturating_mul(2);
             bytes += found.iter().map(Entry::bytes).sum::<usize>();
-            hold(bytes)?;
+            charge(bytes)?;
             entries.extend(found);
         }
         Ok(Self { entries, unread })
@@ -73,7 +73,7 @@ impl Window {
 ///
 /// An entry that does not fit is dropped immediately, because further windows can only displace more.
 pub(super) struct Page {
-    extent: Extent,
+    limits: PageLimits,
     /// In reading order, each with the index of its window.
     entries: VecDeque<(usize, Entry)>,
     /// Whether an entry that was not read could follow the last one.
@@ -84,9 +84,9 @@ pub(super) struct Page {
 }
 
 impl Page {
-    pub(super) fn new(extent: Extent) -> Self {
+    pub(super) fn new(limits: PageLimits) -> Self {
         Self {
-            extent,
+            limits,
             entries: VecDeque::new(),
             has_unread: false,
             bytes: 0,
@@ -95,7 +95,7 @@ impl Page {
     }
 
     pub(super) fn merge(&mut self, Window { entries, unread }: Window) {
-        let is_backward = self.extent.is_backward;
+        let is_backward = self.limits.is_backward;
         let index = self.edges.len();
         self.edges
             .push(if is_backward { unread.end } else { unread.start });
@@ -105,7 +105,7 @@ impl Page {
             (added, !unread.is_empty()),
         ];
         self.bytes = 0;
-        while self.entries.len() < self.extent.entries && self.bytes < self.extent.bytes && !self.has_unread {
+        while self.entries.len() < self.limits.entries && self.bytes < self.limits.bytes && !self.has_unread {
             let heads = sides
                 .iter_mut()
                 .filter_map(|side| Some((side.0.front()?.1.time_ns, side)));
@@ -129,7 +129,7 @@ impl Page {
     /// Returns the entries, oldest first.
     pub(super) fn into_entries(self) -> Vec<Entry> {
         let mut entries: Vec<_> = self.entries.into_iter().map(|(_, entry)| entry).collect();
-        if self.extent.is_backward {
+        if self.limits.is_backward {
             entries.reverse();
         }
         entries
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     /// Pages through a log in which one read returns at most `chunk` entries.
-    fn page_through(positions: &[u64], end: u64, chunk: usize, extent: Extent) -> Vec<u64> {
+    fn page_through(positions: &[u64], end: u64, chunk: usize, limits: PageLimits) -> Vec<u64> {
         let read = |from: u64, limit: usize| {
             let rest = &positions[positions.partition_point(|position| *position < from)..];
             let count = limit.min(chunk);
@@ -164,16 +164,16 @@ mod tests {
         };
         let (mut unread, mut pages) = (0..end, VecDeque::new());
         while !unread.is_empty() {
-            let window = Window::fill(unread.clone(), extent, read, |_| Ok(()))
+            let window = Window::fill(unread.clone(), limits, read, |_| Ok(()))
                 .now_or_never()
                 .expect("ready")
                 .expect("readable");
-            let mut page = Page::new(extent);
+            let mut page = Page::new(limits);
             page.merge(window);
             let edge = page.edges[0];
             let page = page.into_entries();
-            assert!(page.len() <= extent.entries);
-            if extent.is_backward {
+            assert!(page.len() <= limits.entries);
+            if limits.is_backward {
                 unread.end = edge;
                 pages.push_front(page);
             } else {
@@ -197,7 +197,7 @@ mod tests {
                 unread: times.len() as u64..end,
             }
         };
-        let mut page = Page::new(Extent {
+        let mut page = Page::new(PageLimits {
             is_backward: false,
             entries: 5,
             bytes: usize::MAX,
@@ -225,13 +225,13 @@ mod tests {
                     1_u64 << random.random_range(0..40_u32)
                 };
             }
-            let extent = Extent {
+            let limits = PageLimits {
                 is_backward: random.random(),
                 entries: random.random_range(1..60),
                 bytes: random.random_range(1..20_000),
             };
             assert_eq!(
-                page_through(&positions, end, random.random_range(1..40), extent),
+                page_through(&positions, end, random.random_range(1..40), limits),
                 positions
             );
         }

@@ -2,7 +2,7 @@
 
 use axum::extract::Query;
 use axum::response::NoContent;
-use front_http_common::Acting;
+use front_http_common::RequestActor;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
@@ -58,7 +58,7 @@ struct GroupFilter {
 )]
 async fn connections(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     List(query): List,
     Query(filter): Query<ConnectionFilter>,
 ) -> Result<Json<Page<Connection>>> {
@@ -70,14 +70,22 @@ async fn connections(
     get, path = "/api/v1/connection", tag = "connections", params(Id),
     responses((status = 200, body = Connection))
 )]
-async fn connection(service: Admin, Acting(actor): Acting, Query(of): Query<Id>) -> Result<Json<Connection>> {
-    service.connection(&actor, &of.id).await.map(Json)
+async fn connection(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Id>,
+) -> Result<Json<Connection>> {
+    service.connection(&actor, &params.id).await.map(Json)
 }
 
 /// Disconnect a client
 #[utoipa::path(delete, path = "/api/v1/connection", tag = "connections", params(Id), responses((status = 204)))]
-async fn disconnect(service: Admin, Acting(actor): Acting, Query(of): Query<Id>) -> Result<NoContent> {
-    service.disconnect(&actor, &of.id).await.map(|_| NoContent)
+async fn disconnect(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Id>,
+) -> Result<NoContent> {
+    service.disconnect(&actor, &params.id).await.map(|_| NoContent)
 }
 
 /// List MQTT sessions
@@ -89,7 +97,7 @@ async fn disconnect(service: Admin, Acting(actor): Acting, Query(of): Query<Id>)
 )]
 async fn mqtt_sessions(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     List(query): List,
     Query(filter): Query<SessionFilter>,
 ) -> Result<Json<Page<MqttSession>>> {
@@ -106,21 +114,21 @@ async fn mqtt_sessions(
 )]
 async fn mqtt_session(
     service: Admin,
-    Acting(actor): Acting,
-    Query(of): Query<Name>,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
 ) -> Result<Json<MqttSession>> {
-    service.mqtt_session(&actor, &of.name).await.map(Json)
+    service.mqtt_session(&actor, &params.name).await.map(Json)
 }
 
 /// Delete an MQTT session
 #[utoipa::path(delete, path = "/api/v1/mqtt/session", tag = "mqtt_sessions", params(Name), responses((status = 204)))]
 async fn delete_mqtt_session(
     service: Admin,
-    Acting(actor): Acting,
-    Query(of): Query<Name>,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
 ) -> Result<NoContent> {
     service
-        .delete_mqtt_session(&actor, &of.name)
+        .delete_mqtt_session(&actor, &params.name)
         .await
         .map(|_| NoContent)
 }
@@ -134,7 +142,7 @@ async fn delete_mqtt_session(
 )]
 async fn consumers(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     List(query): List,
     Query(filter): Query<ConsumerFilter>,
 ) -> Result<Json<Page<Consumer>>> {
@@ -151,21 +159,24 @@ async fn consumers(
 )]
 async fn consumer(
     service: Admin,
-    Acting(actor): Acting,
-    Query(of): Query<ConsumerName>,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<ConsumerName>,
 ) -> Result<Json<Consumer>> {
-    service.consumer(&actor, &of.stream, &of.name).await.map(Json)
+    service
+        .consumer(&actor, &params.stream, &params.name)
+        .await
+        .map(Json)
 }
 
 /// Delete a JetStream consumer
 #[utoipa::path(delete, path = "/api/v1/consumer", tag = "consumers", params(ConsumerName), responses((status = 204)))]
 async fn delete_consumer(
     service: Admin,
-    Acting(actor): Acting,
-    Query(of): Query<ConsumerName>,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<ConsumerName>,
 ) -> Result<NoContent> {
     service
-        .delete_consumer(&actor, &of.stream, &of.name)
+        .delete_consumer(&actor, &params.stream, &params.name)
         .await
         .map(|_| NoContent)
 }
@@ -179,7 +190,7 @@ async fn delete_consumer(
 )]
 async fn groups(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     List(query): List,
     Query(filter): Query<GroupFilter>,
 ) -> Result<Json<Page<Group>>> {
@@ -191,12 +202,23 @@ async fn groups(
 
 /// Describe a Kafka consumer group
 #[utoipa::path(get, path = "/api/v1/group", tag = "groups", params(Name), responses((status = 200, body = Group)))]
-async fn group(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<Json<Group>> {
-    service.group(&actor, &of.name).await.map(Json)
+async fn group(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+) -> Result<Json<Group>> {
+    service.group(&actor, &params.name).await.map(Json)
 }
 
 /// Delete a Kafka consumer group
 #[utoipa::path(delete, path = "/api/v1/group", tag = "groups", params(Name), responses((status = 204)))]
-async fn delete_group(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<NoContent> {
-    service.delete_group(&actor, &of.name).await.map(|_| NoContent)
+async fn delete_group(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+) -> Result<NoContent> {
+    service
+        .delete_group(&actor, &params.name)
+        .await
+        .map(|_| NoContent)
 }

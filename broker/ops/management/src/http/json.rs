@@ -30,19 +30,19 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
 impl<T: Serialize> IntoResponse for Json<T> {
     fn into_response(self) -> Response {
         let mut body = Vec::new();
-        match self
-            .0
-            .serialize(&mut serde_json::Serializer::with_formatter(&mut body, Exact))
-        {
+        match self.0.serialize(&mut serde_json::Serializer::with_formatter(
+            &mut body,
+            SafeIntegerFormatter,
+        )) {
             Ok(()) => ([(CONTENT_TYPE, "application/json")], body).into_response(),
             Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
         }
     }
 }
 
-struct Exact;
+struct SafeIntegerFormatter;
 
-impl serde_json::ser::Formatter for Exact {
+impl serde_json::ser::Formatter for SafeIntegerFormatter {
     fn write_u64<W: ?Sized + Write>(&mut self, out: &mut W, value: u64) -> io::Result<()> {
         self.write_i128(out, value.into())
     }

@@ -16,7 +16,7 @@ use axum::http::request;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
-use front_http_common::{Acting, Rejection};
+use front_http_common::{Rejection, RequestActor};
 use mainstem_core::auth::Role;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -132,6 +132,6 @@ fn complete(mut document: Value) -> Value {
 
 /// Traffic counters, nodes, replication health and alarms
 #[utoipa::path(get, path = "/api/v1/overview", tag = "cluster", responses((status = 200, body = Overview)))]
-async fn overview(service: Admin, Acting(actor): Acting) -> Result<Json<Overview>> {
+async fn overview(service: Admin, RequestActor(actor): RequestActor) -> Result<Json<Overview>> {
     service.overview(&actor).await.map(Json)
 }

@@ -2,7 +2,7 @@
 
 use axum::extract::Query;
 use axum::response::NoContent;
-use front_http_common::Acting;
+use front_http_common::RequestActor;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
@@ -50,40 +50,56 @@ struct ExchangeDeletion {
     get, path = "/api/v1/queues", tag = "queues", params(ListQuery),
     responses((status = 200, body = Page<Queue>))
 )]
-async fn queues(service: Admin, Acting(actor): Acting, List(query): List) -> Result<Json<Page<Queue>>> {
+async fn queues(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+) -> Result<Json<Page<Queue>>> {
     service.queues(&actor, &query).await.map(Json)
 }
 
 /// Create a queue
 #[utoipa::path(post, path = "/api/v1/queues", tag = "queues", request_body = NewQueue, responses((status = 204)))]
-async fn create_queue(service: Admin, Acting(actor): Acting, Json(new): Json<NewQueue>) -> Result<NoContent> {
+async fn create_queue(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Json(new): Json<NewQueue>,
+) -> Result<NoContent> {
     service.create_queue(&actor, &new).await.map(|_| NoContent)
 }
 
 /// Describe a queue
 #[utoipa::path(get, path = "/api/v1/queue", tag = "queues", params(Name), responses((status = 200, body = Queue)))]
-async fn queue(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<Json<Queue>> {
-    service.queue(&actor, &of.name).await.map(Json)
+async fn queue(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+) -> Result<Json<Queue>> {
+    service.queue(&actor, &params.name).await.map(Json)
 }
 
 /// Delete a queue
 #[utoipa::path(delete, path = "/api/v1/queue", tag = "queues", params(QueueDeletion), responses((status = 204)))]
 async fn delete_queue(
     service: Admin,
-    Acting(actor): Acting,
-    Query(of): Query<QueueDeletion>,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<QueueDeletion>,
 ) -> Result<NoContent> {
     service
-        .delete_queue(&actor, &of.name, of.if_unused, of.if_empty)
+        .delete_queue(&actor, &params.name, params.if_unused, params.if_empty)
         .await
         .map(|_| NoContent)
 }
 
 /// Remove the messages of a queue
 #[utoipa::path(post, path = "/api/v1/queue/purge", tag = "queues", params(Name), responses((status = 200, body = Removed)))]
-async fn purge_queue(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<Json<Removed>> {
+async fn purge_queue(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+) -> Result<Json<Removed>> {
     service
-        .purge_queue(&actor, &of.name)
+        .purge_queue(&actor, &params.name)
         .await
         .map(|messages| Json(Removed { messages }))
 }
@@ -95,7 +111,11 @@ async fn purge_queue(service: Admin, Acting(actor): Acting, Query(of): Query<Nam
     get, path = "/api/v1/exchanges", tag = "exchanges", params(ListQuery),
     responses((status = 200, body = Page<Exchange>))
 )]
-async fn exchanges(service: Admin, Acting(actor): Acting, List(query): List) -> Result<Json<Page<Exchange>>> {
+async fn exchanges(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+) -> Result<Json<Page<Exchange>>> {
     service.exchanges(&actor, &query).await.map(Json)
 }
 
@@ -103,7 +123,7 @@ async fn exchanges(service: Admin, Acting(actor): Acting, List(query): List) -> 
 #[utoipa::path(post, path = "/api/v1/exchanges", tag = "exchanges", request_body = Exchange, responses((status = 204)))]
 async fn create_exchange(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Json(new): Json<Exchange>,
 ) -> Result<NoContent> {
     service.create_exchange(&actor, &new).await.map(|_| NoContent)
@@ -111,19 +131,23 @@ async fn create_exchange(
 
 /// Describe an exchange
 #[utoipa::path(get, path = "/api/v1/exchange", tag = "exchanges", params(Name), responses((status = 200, body = Exchange)))]
-async fn exchange(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<Json<Exchange>> {
-    service.exchange(&actor, &of.name).await.map(Json)
+async fn exchange(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+) -> Result<Json<Exchange>> {
+    service.exchange(&actor, &params.name).await.map(Json)
 }
 
 /// Delete an exchange
 #[utoipa::path(delete, path = "/api/v1/exchange", tag = "exchanges", params(ExchangeDeletion), responses((status = 204)))]
 async fn delete_exchange(
     service: Admin,
-    Acting(actor): Acting,
-    Query(of): Query<ExchangeDeletion>,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<ExchangeDeletion>,
 ) -> Result<NoContent> {
     service
-        .delete_exchange(&actor, &of.name, of.if_unused)
+        .delete_exchange(&actor, &params.name, params.if_unused)
         .await
         .map(|_| NoContent)
 }
@@ -137,7 +161,7 @@ async fn delete_exchange(
 )]
 async fn bindings(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     List(query): List,
     Query(filter): Query<BindingFilter>,
 ) -> Result<Json<Page<Binding>>> {
@@ -148,7 +172,7 @@ async fn bindings(
 #[utoipa::path(post, path = "/api/v1/bindings", tag = "bindings", request_body = Binding, responses((status = 204)))]
 async fn create_binding(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Json(new): Json<Binding>,
 ) -> Result<NoContent> {
     service.create_binding(&actor, &new).await.map(|_| NoContent)
@@ -156,6 +180,13 @@ async fn create_binding(
 
 /// Delete a binding
 #[utoipa::path(delete, path = "/api/v1/binding", tag = "bindings", params(Id), responses((status = 204)))]
-async fn delete_binding(service: Admin, Acting(actor): Acting, Query(of): Query<Id>) -> Result<NoContent> {
-    service.delete_binding(&actor, &of.id).await.map(|_| NoContent)
+async fn delete_binding(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Id>,
+) -> Result<NoContent> {
+    service
+        .delete_binding(&actor, &params.id)
+        .await
+        .map(|_| NoContent)
 }

@@ -2,7 +2,7 @@
 
 use axum::extract::Query;
 use axum::response::NoContent;
-use front_http_common::Acting;
+use front_http_common::RequestActor;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
@@ -51,7 +51,7 @@ struct BucketName {
 )]
 async fn streams(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     List(query): List,
     Query(filter): Query<StreamFilter>,
 ) -> Result<Json<Page<Stream>>> {
@@ -62,7 +62,7 @@ async fn streams(
 #[utoipa::path(post, path = "/api/v1/streams", tag = "streams", request_body = NewStream, responses((status = 204)))]
 async fn create_stream(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Json(new): Json<NewStream>,
 ) -> Result<NoContent> {
     service.create_stream(&actor, &new).await.map(|_| NoContent)
@@ -70,14 +70,25 @@ async fn create_stream(
 
 /// Describe a stream
 #[utoipa::path(get, path = "/api/v1/stream", tag = "streams", params(Name), responses((status = 200, body = Stream)))]
-async fn stream(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<Json<Stream>> {
-    service.stream(&actor, &of.name).await.map(Json)
+async fn stream(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+) -> Result<Json<Stream>> {
+    service.stream(&actor, &params.name).await.map(Json)
 }
 
 /// Delete a stream
 #[utoipa::path(delete, path = "/api/v1/stream", tag = "streams", params(Name), responses((status = 204)))]
-async fn delete_stream(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<NoContent> {
-    service.delete_stream(&actor, &of.name).await.map(|_| NoContent)
+async fn delete_stream(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+) -> Result<NoContent> {
+    service
+        .delete_stream(&actor, &params.name)
+        .await
+        .map(|_| NoContent)
 }
 
 /// Remove the messages of a stream
@@ -87,11 +98,11 @@ async fn delete_stream(service: Admin, Acting(actor): Acting, Query(of): Query<N
 )]
 async fn purge_stream(
     service: Admin,
-    Acting(actor): Acting,
-    Query(of): Query<Name>,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
 ) -> Result<Json<Removed>> {
     service
-        .purge_stream(&actor, &of.name)
+        .purge_stream(&actor, &params.name)
         .await
         .map(|messages| Json(Removed { messages }))
 }
@@ -103,7 +114,11 @@ async fn purge_stream(
     get, path = "/api/v1/buckets", tag = "buckets", params(ListQuery),
     responses((status = 200, body = Page<Bucket>))
 )]
-async fn buckets(service: Admin, Acting(actor): Acting, List(query): List) -> Result<Json<Page<Bucket>>> {
+async fn buckets(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+) -> Result<Json<Page<Bucket>>> {
     service.buckets(&actor, &query).await.map(Json)
 }
 
@@ -111,7 +126,7 @@ async fn buckets(service: Admin, Acting(actor): Acting, List(query): List) -> Re
 #[utoipa::path(post, path = "/api/v1/buckets", tag = "buckets", request_body = NewBucket, responses((status = 204)))]
 async fn create_bucket(
     service: Admin,
-    Acting(actor): Acting,
+    RequestActor(actor): RequestActor,
     Json(new): Json<NewBucket>,
 ) -> Result<NoContent> {
     service.create_bucket(&actor, &new).await.map(|_| NoContent)
@@ -119,19 +134,23 @@ async fn create_bucket(
 
 /// Describe a bucket
 #[utoipa::path(get, path = "/api/v1/bucket", tag = "buckets", params(BucketName), responses((status = 200, body = Bucket)))]
-async fn bucket(service: Admin, Acting(actor): Acting, Query(of): Query<BucketName>) -> Result<Json<Bucket>> {
-    service.bucket(&actor, of.kind, &of.name).await.map(Json)
+async fn bucket(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<BucketName>,
+) -> Result<Json<Bucket>> {
+    service.bucket(&actor, params.kind, &params.name).await.map(Json)
 }
 
 /// Delete a bucket
 #[utoipa::path(delete, path = "/api/v1/bucket", tag = "buckets", params(BucketName), responses((status = 204)))]
 async fn delete_bucket(
     service: Admin,
-    Acting(actor): Acting,
-    Query(of): Query<BucketName>,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<BucketName>,
 ) -> Result<NoContent> {
     service
-        .delete_bucket(&actor, of.kind, &of.name)
+        .delete_bucket(&actor, params.kind, &params.name)
         .await
         .map(|_| NoContent)
 }
@@ -143,11 +162,11 @@ async fn delete_bucket(
 )]
 async fn purge_bucket(
     service: Admin,
-    Acting(actor): Acting,
-    Query(of): Query<BucketName>,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<BucketName>,
 ) -> Result<Json<Removed>> {
     service
-        .purge_bucket(&actor, of.kind, &of.name)
+        .purge_bucket(&actor, params.kind, &params.name)
         .await
         .map(|messages| Json(Removed { messages }))
 }
@@ -159,33 +178,56 @@ async fn purge_bucket(
     get, path = "/api/v1/topics", tag = "topics", params(ListQuery),
     responses((status = 200, body = Page<Topic>))
 )]
-async fn topics(service: Admin, Acting(actor): Acting, List(query): List) -> Result<Json<Page<Topic>>> {
+async fn topics(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+) -> Result<Json<Page<Topic>>> {
     service.topics(&actor, &query).await.map(Json)
 }
 
 /// Create a topic
 #[utoipa::path(post, path = "/api/v1/topics", tag = "topics", request_body = NewTopic, responses((status = 204)))]
-async fn create_topic(service: Admin, Acting(actor): Acting, Json(new): Json<NewTopic>) -> Result<NoContent> {
+async fn create_topic(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Json(new): Json<NewTopic>,
+) -> Result<NoContent> {
     service.create_topic(&actor, &new).await.map(|_| NoContent)
 }
 
 /// Describe a topic
 #[utoipa::path(get, path = "/api/v1/topic", tag = "topics", params(Name), responses((status = 200, body = Topic)))]
-async fn topic(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<Json<Topic>> {
-    service.topic(&actor, &of.name).await.map(Json)
+async fn topic(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+) -> Result<Json<Topic>> {
+    service.topic(&actor, &params.name).await.map(Json)
 }
 
 /// Delete a topic
 #[utoipa::path(delete, path = "/api/v1/topic", tag = "topics", params(Name), responses((status = 204)))]
-async fn delete_topic(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<NoContent> {
-    service.delete_topic(&actor, &of.name).await.map(|_| NoContent)
+async fn delete_topic(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+) -> Result<NoContent> {
+    service
+        .delete_topic(&actor, &params.name)
+        .await
+        .map(|_| NoContent)
 }
 
 /// Remove the messages of a topic
 #[utoipa::path(post, path = "/api/v1/topic/purge", tag = "topics", params(Name), responses((status = 200, body = Removed)))]
-async fn purge_topic(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<Json<Removed>> {
+async fn purge_topic(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    Query(params): Query<Name>,
+) -> Result<Json<Removed>> {
     service
-        .purge_topic(&actor, &of.name)
+        .purge_topic(&actor, &params.name)
         .await
         .map(|messages| Json(Removed { messages }))
 }

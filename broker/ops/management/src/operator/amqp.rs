@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use front_common::desk::{self, Asked, Desk};
+use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
 use mainstem_core::auth::{Actor, Principal};
-use mainstem_exchanges::Place;
+use mainstem_exchanges::RowRef;
 use mainstem_queues::operations::OperationError;
-use mainstem_queues::{Wish, permissions};
+use mainstem_queues::{QueueDeclaration, permissions};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ use crate::{Result, Service, exchanges, queues};
 
 const BINDINGS_PER_PAGE: usize = 1_000;
 
-pub(super) struct Clerk(pub(super) Arc<Service>);
+pub(super) struct AmqpHandler(pub(super) Arc<Service>);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -86,19 +86,19 @@ impl Change {
         })
     }
 
-    fn authorize(self, who: &Principal, verb: &str) -> Result<bool> {
+    fn authorize(self, principal: &Principal, verb: &str) -> Result<bool> {
         let decision = match verb {
-            "QUEUE.DECLARE" => permissions::declare_queue(who, &queues::wish(&self.queue())?),
-            "QUEUE.PURGE" => permissions::read_queue(who, &self.name),
-            "QUEUE.DELETE" => permissions::delete_queue(who, &Wish::named(&self.name)),
+            "QUEUE.DECLARE" => permissions::declare_queue(principal, &queues::declaration_of(&self.queue())?),
+            "QUEUE.PURGE" => permissions::read_queue(principal, &self.name),
+            "QUEUE.DELETE" => permissions::delete_queue(principal, &QueueDeclaration::named(&self.name)),
             "EXCHANGE.DECLARE" => permissions::declare_exchange(
-                who,
+                principal,
                 &self.name,
                 self.arguments.get("alternate-exchange").and_then(Value::as_str),
             ),
-            "EXCHANGE.DELETE" => permissions::delete_exchange(who, &self.name),
-            "BINDING.ADD" => permissions::bind(who, self.binding()?.link()?),
-            _ => permissions::unbind(who, self.binding()?.link()?),
+            "EXCHANGE.DELETE" => permissions::delete_exchange(principal, &self.name),
+            "BINDING.ADD" => permissions::bind(principal, self.binding()?.link()?),
+            _ => permissions::unbind(principal, self.binding()?.link()?),
         };
         Ok(decision.is_ok())
     }
@@ -108,7 +108,7 @@ impl Change {
             "QUEUE.DECLARE" => {
                 let queue = self.queue();
                 service.create_queue(actor, &queue).await?;
-                return Ok(queue_list::named(
+                return Ok(queue_list::find_by_name(
                     &*service.store()?,
                     std::slice::from_ref(&actor.account().name),
                     &queue.name,
@@ -143,7 +143,7 @@ struct BindingPage {
     after: Option<(u64, u64)>,
 }
 
-impl desk::Clerk for Clerk {
+impl admin_endpoint::AdminHandler for AmqpHandler {
     const PREFIX: &'static str = "$JS.API.AMQP.";
     const VERBS: &'static [&'static str] = &[
         "QUEUE.LIST",
@@ -161,9 +161,9 @@ impl desk::Clerk for Clerk {
         "POLICY.REMOVE",
         "VHOST.ADD",
     ];
-    const ASKS_ALL: bool = false;
+    const IS_BROADCAST: bool = false;
     /// Generous, because an unreachable node delays changes to exchanges.
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     /// Lists need no permission because they show no messages, and a broker with users ignores `VHOST.ADD`. A malformed request
     /// is allowed, so that it gets its parse error.
@@ -177,18 +177,30 @@ impl desk::Clerk for Clerk {
         }
     }
 
-    async fn answer(&self, desk: &Desk<Self>, asked: &Asked) -> Option<Result<Value, String>> {
-        Some(respond(&self.0, desk, asked).await.map_err(|error| error.message))
+    async fn handle(
+        &self,
+        endpoint: &AdminEndpoint<Self>,
+        request: &AdminRequest,
+    ) -> Option<Result<Value, String>> {
+        Some(
+            respond(&self.0, endpoint, request)
+                .await
+                .map_err(|error| error.message),
+        )
     }
 }
 
-async fn respond(service: &Service, desk: &Desk<Clerk>, asked: &Asked) -> Result<Value> {
+async fn respond(
+    service: &Service,
+    endpoint: &AdminEndpoint<AmqpHandler>,
+    request: &AdminRequest,
+) -> Result<Value> {
     let store = service.store().map_err(|_| OperationError::no_queues())?;
-    let wanted = read::<Scope>(&asked.body)?.account;
-    if asked.verb == "VHOST.ADD" {
+    let wanted = read::<Scope>(&request.body)?.account;
+    if request.verb == "VHOST.ADD" {
         service
             .create_vhost(
-                &actor(service, asked, own_account(service, asked)?)?,
+                &actor(service, request, own_account(service, request)?)?,
                 &wanted.unwrap_or_default(),
             )
             .await?;
@@ -196,13 +208,15 @@ async fn respond(service: &Service, desk: &Desk<Clerk>, asked: &Asked) -> Result
     }
     let account = match wanted.as_deref().and_then(|name| store.queues.enter_vhost(name)) {
         Some(anonymous) => Some(Arc::clone(anonymous.account())),
-        None => desk.scope(asked.account, wanted.as_deref()).map_err(invalid)?,
+        None => endpoint
+            .scope(request.account, wanted.as_deref())
+            .map_err(invalid)?,
     };
-    if asked.verb == "QUEUE.LIST" {
-        return Ok(queue_list::page(&store, account.as_deref(), read(&asked.body)?).await);
+    if request.verb == "QUEUE.LIST" {
+        return Ok(queue_list::page(&store, account.as_deref(), read(&request.body)?).await);
     }
-    let actor = actor(service, asked, account.ok_or_else(ambiguous)?)?;
-    match asked.verb {
+    let actor = actor(service, request, account.ok_or_else(ambiguous)?)?;
+    match request.verb {
         "EXCHANGE.LIST" => {
             // An export must fail rather than be stale.
             service.topology(&actor).await?;
@@ -210,11 +224,11 @@ async fn respond(service: &Service, desk: &Desk<Clerk>, asked: &Asked) -> Result
             Ok(json!({ "exchanges": page.items }))
         }
         "BINDING.LIST" => {
-            let BindingPage { source, after } = read(&asked.body)?;
+            let BindingPage { source, after } = read(&request.body)?;
             let page = service
                 .topology(&actor)
                 .await?
-                .bindings(after.map(Place::from), BINDINGS_PER_PAGE);
+                .bindings(after.map(RowRef::from), BINDINGS_PER_PAGE);
             let bindings = page.iter().map(|found| Binding {
                 id: String::new(),
                 ..exchanges::binding(found)
@@ -222,14 +236,14 @@ async fn respond(service: &Service, desk: &Desk<Clerk>, asked: &Asked) -> Result
             let bindings: Vec<_> = bindings
                 .filter(|binding| source.as_ref().is_none_or(|source| *source == binding.source))
                 .collect();
-            let next = page.last().map(|(place, _)| <(u64, u64)>::from(*place));
+            let next = page.last().map(|(row_ref, _)| <(u64, u64)>::from(*row_ref));
             Ok(json!({ "bindings": bindings, "next": next }))
         }
         "POLICY.LIST" => Ok(json!({ "policies": service.policies(&actor)? })),
         "POLICY.SET" => service
-            .set_policy(&actor, read(&asked.body)?)
+            .set_policy(&actor, read(&request.body)?)
             .await
             .map(|()| json!({})),
-        verb => read::<Change>(&asked.body)?.apply(service, &actor, verb).await,
+        verb => read::<Change>(&request.body)?.apply(service, &actor, verb).await,
     }
 }

@@ -11,48 +11,53 @@ mod topics;
 
 use std::sync::Arc;
 
-use front_common::desk::{self, Asked, Desk, Operator};
+use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest, AdminSettings};
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Actor, Principal};
 
 use crate::{Error, Kind, Result, Service};
 
-pub struct Subjects {
-    amqp: Arc<Desk<amqp::Clerk>>,
-    groups: Arc<Desk<groups::Clerk>>,
-    mqtt: Arc<Desk<mqtt::Clerk>>,
-    topics: Arc<Desk<topics::Clerk>>,
+pub struct OperatorSubjects {
+    amqp: Arc<AdminEndpoint<amqp::AmqpHandler>>,
+    groups: Arc<AdminEndpoint<groups::GroupsHandler>>,
+    mqtt: Arc<AdminEndpoint<mqtt::MqttHandler>>,
+    topics: Arc<AdminEndpoint<topics::TopicsHandler>>,
 }
 
-impl Subjects {
+impl OperatorSubjects {
     /// Starts serving the subjects on the current runtime.
     pub fn open(service: &Arc<Service>) -> Self {
-        let operator = || Operator {
+        let operator = || AdminSettings {
             node_name: service.node_name.clone(),
             system_account: service.system_account.clone(),
         };
         let (node, process, service) = (&service.node, rand::random(), || Arc::clone(service));
         Self {
-            amqp: Desk::open(node, operator(), process, amqp::Clerk(service())),
-            groups: Desk::open(node, operator(), process, groups::Clerk(service())),
-            mqtt: Desk::open(node, operator(), process, mqtt::Clerk { service: service() }),
-            topics: Desk::open(node, operator(), process, topics::Clerk(service())),
+            amqp: AdminEndpoint::open(node, operator(), process, amqp::AmqpHandler(service())),
+            groups: AdminEndpoint::open(node, operator(), process, groups::GroupsHandler(service())),
+            mqtt: AdminEndpoint::open(
+                node,
+                operator(),
+                process,
+                mqtt::MqttHandler { service: service() },
+            ),
+            topics: AdminEndpoint::open(node, operator(), process, topics::TopicsHandler(service())),
         }
     }
 
     /// Extends the subscriptions to accounts that a reload has added.
     pub fn reload(&self) {
-        self.amqp.attend();
-        self.groups.attend();
-        self.mqtt.attend();
-        self.topics.attend();
+        self.amqp.register_accounts();
+        self.groups.register_accounts();
+        self.mqtt.register_accounts();
+        self.topics.register_accounts();
     }
 }
 
 /// Builds the actor for the requester in `account`, which is the requester's own unless [`AdminEndpoint::scope`] has allowed
 /// another.
-fn actor(service: &Service, asked: &Asked, account: Arc<Account>) -> Result<Actor> {
-    let principal = match (asked.account == account.id, &asked.principal, &asked.user) {
+fn actor(service: &Service, request: &AdminRequest, account: Arc<Account>) -> Result<Actor> {
+    let principal = match (request.account == account.id, &request.principal, &request.user) {
         (true, Some(principal), _) => Some(principal.clone()),
         (true, None, Some(user)) => service.access.owner(user, &account, None),
         // Resources declared anonymously, or by the system account, have no owner.
@@ -60,23 +65,23 @@ fn actor(service: &Service, asked: &Asked, account: Arc<Account>) -> Result<Acto
     };
     let principal =
         principal.ok_or_else(|| Kind::Forbidden.with("permission denied: the user was removed"))?;
-    Ok(Actor::of_client(
+    Ok(Actor::for_operator_client(
         &service.access,
         principal,
-        asked.user.as_deref(),
+        request.user.as_deref(),
     ))
 }
 
-fn own_account(service: &Service, asked: &Asked) -> Result<Arc<Account>> {
+fn own_account(service: &Service, request: &AdminRequest) -> Result<Arc<Account>> {
     service
         .node
         .accounts
-        .get(asked.account)
+        .get(request.account)
         .ok_or_else(|| invalid("account no longer exists"))
 }
 
 fn read<T: Default + serde::de::DeserializeOwned>(body: &[u8]) -> Result<T> {
-    desk::read(body).map_err(invalid)
+    admin_endpoint::parse_body(body).map_err(invalid)
 }
 
 fn invalid(message: impl ToString) -> Error {

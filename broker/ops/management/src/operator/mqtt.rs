@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use front_common::desk::{self, Asked, Desk};
+use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
 use mainstem_core::account::Account;
-use mainstem_core::auth::{Principal, Reach, Role};
-use mainstem_mqtt_store::admin::clients::{self, Wanted};
-use mainstem_mqtt_store::admin::shown::State;
-use mainstem_mqtt_store::admin::{Order, retained};
+use mainstem_core::auth::{Principal, Role, WildcardScope};
+use mainstem_mqtt_store::admin::client_info::State;
+use mainstem_mqtt_store::admin::clients::{self, ClientQuery};
+use mainstem_mqtt_store::admin::{TraceRequest, retained};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ const REMOVE: &str = "RETAINED.DELETE";
 /// Request body for all verbs.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Question {
+struct MqttParams {
     /// Restricts the request to one node, by the process ID from its earlier response.
     process: Option<String>,
     account: Option<String>,
@@ -43,7 +43,7 @@ struct Question {
     payload: bool,
 }
 
-impl Question {
+impl MqttParams {
     fn client_id(&self) -> Result<&str> {
         self.client_id
             .as_deref()
@@ -56,128 +56,136 @@ impl Question {
     }
 }
 
-pub(super) struct Clerk {
+pub(super) struct MqttHandler {
     pub(super) service: Arc<Service>,
 }
 
-impl desk::Clerk for Clerk {
+impl admin_endpoint::AdminHandler for MqttHandler {
     const PREFIX: &'static str = "$JS.API.MQTT.";
     const VERBS: &'static [&'static str] = &[CLIENTS, KICK, TRACE, RETAINED, REMOVE];
-    const ASKS_ALL: bool = true;
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const IS_BROADCAST: bool = true;
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool {
         // A malformed request yields no filters, so it is allowed and then gets its parse error.
         let filters = || {
-            read::<Question>(body)
-                .and_then(|question| question.filters())
+            read::<MqttParams>(body)
+                .and_then(|params| params.filters())
                 .into_iter()
                 .flatten()
         };
         match verb {
             CLIENTS => true,
             KICK => may_disconnect(principal).is_ok(),
-            TRACE => principal.may_receive_all(b">", Reach::All),
-            RETAINED => filters().all(|filter| principal.may_receive_all(filter.as_bytes(), Reach::All)),
-            REMOVE => filters().all(|filter| principal.may_publish_all(filter.as_bytes(), Reach::All)),
+            TRACE => principal.may_receive_all(b">", WildcardScope::All),
+            RETAINED => {
+                filters().all(|filter| principal.may_receive_all(filter.as_bytes(), WildcardScope::All))
+            }
+            REMOVE => {
+                filters().all(|filter| principal.may_publish_all(filter.as_bytes(), WildcardScope::All))
+            }
             _ => false,
         }
     }
 
-    async fn answer(&self, desk: &Desk<Self>, asked: &Asked) -> Option<Result<Value, String>> {
-        self.respond(desk, asked)
+    async fn handle(
+        &self,
+        endpoint: &AdminEndpoint<Self>,
+        request: &AdminRequest,
+    ) -> Option<Result<Value, String>> {
+        self.respond(endpoint, request)
             .await
             .map_err(|error| error.message)
             .transpose()
     }
 }
 
-impl Clerk {
+impl MqttHandler {
     /// Handles a request. `None` means that this node sends no response.
-    async fn respond(&self, desk: &Desk<Self>, asked: &Asked) -> Result<Option<Value>> {
-        let (service, question): (_, Question) = (&self.service, read(&asked.body)?);
-        if question
+    async fn respond(&self, endpoint: &AdminEndpoint<Self>, request: &AdminRequest) -> Result<Option<Value>> {
+        let (service, params): (_, MqttParams) = (&self.service, read(&request.body)?);
+        if params
             .process
             .as_ref()
-            .is_some_and(|only| *only != desk.process)
+            .is_some_and(|only| *only != endpoint.process)
         {
             return Ok(None);
         }
-        let account = desk
-            .scope(asked.account, question.account.as_deref())
+        let account = endpoint
+            .scope(request.account, params.account.as_deref())
             .map_err(invalid)?;
-        let data = match asked.verb {
+        let data = match request.verb {
             CLIENTS => {
-                let wanted = Wanted {
-                    client_id: question.client_id,
+                let wanted = ClientQuery {
+                    client_id: params.client_id,
                     account,
-                    state: question.state,
-                    subscriptions: question.subscriptions,
-                    limit: question.limit,
-                    after: clients::cursor(question.after.as_deref()).map_err(invalid)?,
-                    leads: true,
+                    state: params.state,
+                    subscriptions: params.subscriptions,
+                    limit: params.limit,
+                    after: clients::parse_cursor(params.after.as_deref()).map_err(invalid)?,
+                    leader_only: true,
                 };
                 json!(clients::page(&*service.mqtt, wanted).await?)
             }
             TRACE => {
-                let order = Order {
-                    client_id: question.client_id()?.into(),
+                let trace_request = TraceRequest {
+                    client_id: params.client_id()?.into(),
                     account: account.map(|account| account.id),
-                    with_payload: question.payload,
+                    with_payload: params.payload,
                     reloads: service.access.reloads(),
-                    to: (own_account(service, asked)?, asked.reply.clone()),
+                    to: (own_account(service, request)?, request.reply.clone()),
                 };
                 let is_new = service
                     .mqtt
-                    .trace(&service.node_name, order)
+                    .trace(&service.node_name, trace_request)
                     .await
                     .map_err(invalid)?;
                 return Ok(is_new.then(|| json!({})));
             }
             RETAINED => {
-                let filters = question.filters()?;
-                let from = question
+                let filters = params.filters()?;
+                let from = params
                     .after
                     .as_deref()
-                    .map_or(Some(Default::default()), retained::mark);
+                    .map_or(Some(Default::default()), retained::parse_cursor);
                 let from = from.ok_or_else(|| invalid("after is not a valid pagination cursor"))?;
                 match service.mqtt.store() {
                     Some(store) => {
-                        json!(retained::list(&store, account, filters, from, question.payload).await?)
+                        json!(retained::list(&store, account, filters, from, params.payload).await?)
                     }
                     None => json!({}),
                 }
             }
             KICK => {
-                let (account, name) = (account.ok_or_else(ambiguous)?, question.client_id()?);
-                let action = if question.forget {
+                let (account, name) = (account.ok_or_else(ambiguous)?, params.client_id()?);
+                let action = if params.forget {
                     "mqtt_session.delete"
                 } else {
                     "connection.close"
                 };
                 self.change(
-                    asked,
+                    request,
                     &account,
                     (action, name),
-                    self.kick(&account, name, question.forget),
+                    self.kick(&account, name, params.forget),
                 )
                 .await?
             }
             _ => {
                 let account = account.ok_or_else(ambiguous)?;
                 // Deleting everything requires an explicit `#`.
-                let filter = question
+                let filter = params
                     .filter
                     .as_deref()
                     .ok_or_else(|| invalid("filter is missing"))?;
                 let work = async {
-                    let deleted = match (question.filters()?, service.mqtt.store()) {
+                    let deleted = match (params.filters()?, service.mqtt.store()) {
                         (filters, Some(store)) => retained::remove(&store, Some(&account), &filters).await?,
                         (_, None) => 0,
                     };
                     Ok(json!({ "deleted": deleted }))
                 };
-                self.change(asked, &account, ("retained.delete", filter), work)
+                self.change(request, &account, ("retained.delete", filter), work)
                     .await?
             }
         };
@@ -187,14 +195,14 @@ impl Clerk {
     /// Runs this node's part of a change. Only the requester's node knows the user, so only it writes the audit entry.
     async fn change(
         &self,
-        asked: &Asked,
+        request: &AdminRequest,
         account: &Arc<Account>,
         (action, target): (&str, &str),
         work: impl Future<Output = Result<Value>>,
     ) -> Result<Value> {
-        match asked.is_from_client {
+        match request.is_from_client {
             true => {
-                actor(&self.service, asked, Arc::clone(account))?
+                actor(&self.service, request, Arc::clone(account))?
                     .change(Role::Operator, action, target, work)
                     .await
             }

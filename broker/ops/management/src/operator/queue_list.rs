@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::{Store, queues};
 
 /// Queues per page, and so the number of concurrent requests to leaders.
-const PAGE: usize = 128;
+const PAGE_SIZE: usize = 128;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -33,23 +33,23 @@ pub(super) async fn page(store: &Store, account: Option<&Account>, request: Requ
     };
     accounts.sort();
     if let Some(name) = &request.name {
-        return named(store, &accounts, name).await;
+        return find_by_name(store, &accounts, name).await;
     }
-    let (from, mut room) = (request.after.unwrap_or_default(), PAGE);
+    let (from, mut remaining) = (request.after.unwrap_or_default(), PAGE_SIZE);
     let (mut found, mut next) = (Vec::new(), None);
     for account in accounts.into_iter().filter(|account| *account >= from.account) {
         let offset = if account == from.account { from.offset } else { 0 };
         let names = store
             .streams
-            .stream_names(&account, Some("$QUEUE.>"), offset, room)
+            .stream_names(&account, Some("$QUEUE.>"), offset, remaining)
             .items;
         found.extend(
             names
                 .iter()
                 .filter_map(|name| store.streams.find(&account, name).ok()),
         );
-        room -= names.len();
-        if room == 0 {
+        remaining -= names.len();
+        if remaining == 0 {
             next = Some(Cursor {
                 account,
                 offset: offset + names.len(),
@@ -61,7 +61,7 @@ pub(super) async fn page(store: &Store, account: Option<&Account>, request: Requ
     json!({ "queues": queues, "next": next })
 }
 
-pub(super) async fn named(store: &Store, accounts: &[String], name: &str) -> Value {
+pub(super) async fn find_by_name(store: &Store, accounts: &[String], name: &str) -> Value {
     let stream = mainstem_queues::stream_of(name);
     let found = accounts
         .iter()
@@ -87,7 +87,7 @@ async fn describe(store: &Store, streams: Vec<StreamRef>) -> Vec<Value> {
         }
         if let Ok(counts) = store.queues.counts(&stream).await {
             row["messages_ready"] = counts.ready.into();
-            row["messages_unacknowledged"] = counts.held.into();
+            row["messages_unacknowledged"] = counts.unacked.into();
             row["consumers"] = counts.readers.into();
         }
         Some(row)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use front_common::desk::{self, Asked, Desk};
+use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
 use mainstem_core::auth::Principal;
 use mainstem_rpc::http::{Cursor, Record};
 use mainstem_topics::error::Refused;
@@ -13,14 +13,14 @@ use mainstem_topics::records::{BEGINNING, END};
 use mainstem_topics::{Scope, Topic, TopicSpec};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use wire_kafka::{Entry, ErrorCode};
+use wire_kafka::{ErrorCode, RecordContents};
 
 use super::{actor, invalid, own_account, read};
 use crate::{Result, Service, topics};
 
 const FETCH_BYTES: usize = 256 << 10;
 
-pub(super) struct Clerk(pub(super) Arc<Service>);
+pub(super) struct TopicsHandler(pub(super) Arc<Service>);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -37,32 +37,40 @@ struct Request {
     cursors: Vec<(i32, i64)>,
 }
 
-impl desk::Clerk for Clerk {
+impl admin_endpoint::AdminHandler for TopicsHandler {
     const PREFIX: &'static str = "$JS.API.TOPIC.";
     const VERBS: &'static [&'static str] =
         &["LIST", "INFO", "CREATE", "UPDATE", "DELETE", "PRODUCE", "FETCH"];
-    const ASKS_ALL: bool = false;
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const IS_BROADCAST: bool = false;
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Always allowed here, because [`Scope`] checks each operation.
     fn permits(_: &Principal, _verb: &str, _body: &[u8]) -> bool {
         true
     }
 
-    async fn answer(&self, _: &Desk<Self>, asked: &Asked) -> Option<Result<Value, String>> {
-        Some(respond(&self.0, asked).await.map_err(|error| error.message))
+    async fn handle(
+        &self,
+        _: &AdminEndpoint<Self>,
+        admin_request: &AdminRequest,
+    ) -> Option<Result<Value, String>> {
+        Some(
+            respond(&self.0, admin_request)
+                .await
+                .map_err(|error| error.message),
+        )
     }
 }
 
-async fn respond(service: &Service, asked: &Asked) -> Result<Value> {
+async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Value> {
     let store = service
         .store()
         .ok()
-        .filter(|_| asked.is_from_client)
+        .filter(|_| admin_request.is_from_client)
         .ok_or_else(|| invalid("connect directly to a node that has streams"))?;
     let (actor, request): (_, Request) = (
-        actor(service, asked, own_account(service, asked)?)?,
-        read(&asked.body)?,
+        actor(service, admin_request, own_account(service, admin_request)?)?,
+        read(&admin_request.body)?,
     );
     let (scope, name) = (store.topics.scope(actor.principal()), &*request.topic);
     let spec = TopicSpec {
@@ -71,7 +79,7 @@ async fn respond(service: &Service, asked: &Asked) -> Result<Value> {
         replicas: request.replicas,
         settings: request.config.clone(),
     };
-    match asked.verb {
+    match admin_request.verb {
         "LIST" => {
             let row = |topic: Topic| json!({"topic": topic.name, "partitions": topic.partitions, "replicas": topic.config.num_replicas});
             return Ok(scope.topics().into_iter().map(row).collect());
@@ -132,7 +140,7 @@ async fn produce(
             .iter()
             .map(|(name, value)| (name.as_bytes(), Some(value.as_bytes()))),
     );
-    let entry = Entry {
+    let entry = RecordContents {
         timestamp_ms,
         key: request.key.as_deref().map(str::as_bytes),
         value: Some(&value),

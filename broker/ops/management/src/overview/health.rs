@@ -30,7 +30,7 @@ impl GroupView {
         );
         Self {
             id: group.id,
-            leads: group.leads,
+            leads: group.is_leader,
             can_commit: group.leader.is_some() && !group.is_stalled && (online == all || 2 * online > all),
             is_complete: online == all,
             lag: group
@@ -109,13 +109,13 @@ pub(super) fn assess(inventory: &Inventory, replies: &[Reply]) -> (Replication, 
             "Raft groups that would lose their quorum with one zone",
         ),
     ];
-    for (severity, kind, count, what) in counted {
-        alarms.extend((count > 0).then(|| alarm(severity, kind, None, format!("{what}: {count}."))));
+    for (severity, kind, count, description) in counted {
+        alarms.extend((count > 0).then(|| alarm(severity, kind, None, format!("{description}: {count}."))));
     }
     (health, alarms)
 }
 
-pub(super) fn absent(
+pub(super) fn missing_node_alarm(
     RosterNode {
         name, is_connected, ..
     }: &RosterNode,
@@ -137,10 +137,15 @@ pub(super) fn absent(
 }
 
 /// Returns the alarms that only the node itself can detect.
-pub(super) fn local(Reply { name, stats, .. }: &Reply, store: Option<&Store>) -> Vec<Alarm> {
+pub(super) fn local_alarms(Reply { name, stats, .. }: &Reply, store: Option<&Store>) -> Vec<Alarm> {
     let mut alarms = Vec::new();
-    let mut raise = |severity, kind, what: &str| {
-        alarms.push(alarm(severity, kind, Some(name), format!("Node {name} {what}.")))
+    let mut raise = |severity, kind, description: &str| {
+        alarms.push(alarm(
+            severity,
+            kind,
+            Some(name),
+            format!("Node {name} {description}."),
+        ))
     };
     if stats
         .max_open_files
@@ -153,7 +158,7 @@ pub(super) fn local(Reply { name, stats, .. }: &Reply, store: Option<&Store>) ->
             raise(Critical, "disk_full", "has a full disk and rejects new messages");
         } else if store.storage.read_only().is_some() {
             raise(Critical, "read_only", "has a read-only store: see its log");
-        } else if store.storage.log.room().is_low() {
+        } else if store.storage.log.free_space().is_low() {
             raise(
                 Warning,
                 "disk_low",

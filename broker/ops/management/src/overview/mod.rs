@@ -10,7 +10,7 @@ use mainstem_core::auth::Actor;
 use mainstem_streams::NodeState;
 
 pub(crate) use self::report::Report;
-use crate::catalog::Class;
+use crate::catalog::EntryClass;
 use crate::model::{Node, Overview, Totals, U64};
 use crate::{Result, Service, Store};
 
@@ -25,10 +25,10 @@ pub(crate) struct Inventory {
 
 impl Service {
     pub async fn overview(&self, actor: &Actor) -> Result<Overview> {
-        let (store, account, mut survey) = (self.store()?, &actor.account().name, self.survey()?);
-        let roster = survey.nodes.clone();
-        let replies = survey
-            .ask(&Report {
+        let (store, account, mut cluster) = (self.store()?, &actor.account().name, self.cluster_query()?);
+        let roster = cluster.nodes.clone();
+        let replies = cluster
+            .call_all(&Report {
                 account: account.clone(),
                 clients_of: self.client_scope(actor),
             })
@@ -48,8 +48,8 @@ impl Service {
             totals.bytes += reply.stored.bytes;
             totals.queue_messages += reply.stored.queue_messages;
         }
-        let mut replies: HashMap<_, _> = survey.nodes.iter().map(|node| node.id).zip(replies).collect();
-        let (mut nodes, leader) = (Vec::new(), store.streams.names_group().leader);
+        let mut replies: HashMap<_, _> = cluster.nodes.iter().map(|node| node.id).zip(replies).collect();
+        let (mut nodes, leader) = (Vec::new(), store.streams.metadata_group_info().leader);
         for node in roster {
             let (name, stats) = match replies.remove(&node.id) {
                 Some(reply) => {
@@ -57,7 +57,7 @@ impl Service {
                     (reply.name, Some(reply.stats))
                 }
                 None => {
-                    alarms.push(health::absent(&node));
+                    alarms.push(health::missing_node_alarm(&node));
                     (node.name, None)
                 }
             };
@@ -88,7 +88,7 @@ impl Service {
             nodes,
             replication,
             alarms,
-            missing: survey.missing,
+            missing: cluster.missing,
         })
     }
 
@@ -99,20 +99,20 @@ impl Service {
         let mut totals = Totals::default();
         for entry in &self.catalog(store, account).await.entries {
             match entry.class {
-                Class::Stream => totals.streams += 1,
-                Class::Queue => totals.queues += 1,
-                Class::Topic => totals.topics += 1,
-                Class::Bucket(_) => totals.buckets += 1,
-                Class::Internal => {}
+                EntryClass::Stream => totals.streams += 1,
+                EntryClass::Queue => totals.queues += 1,
+                EntryClass::Topic => totals.topics += 1,
+                EntryClass::Bucket(_) => totals.buckets += 1,
+                EntryClass::Internal => {}
             }
         }
         let groups: BTreeMap<_, _> = store
             .streams
-            .group_use()
+            .group_usage()
             .into_iter()
             .map(|(id, used)| (id, used.streams))
             .collect();
-        self.caches.inventories.offer(
+        self.caches.inventories.insert_if_large(
             account,
             groups.values().sum(),
             Inventory {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use front_common::census::{self, Source};
+use front_common::connection_registry::{self, ConnectionSource};
 use mainstem_core::Worker;
 use mainstem_core::account::AccountId;
 use serde::{Deserialize, Serialize};
 
 use super::health::{self, GroupView};
 use crate::calls::NodeCall;
-use crate::catalog::Class;
+use crate::catalog::EntryClass;
 use crate::model::{Alarm, NodeStats, Protocol, Totals, Traffic};
 use crate::{Result, Service, Store};
 
@@ -64,12 +64,14 @@ impl NodeCall for Report {
         if let Some(store) = &store {
             let groups = store.streams.groups();
             reply.stats.disk_free_bytes = store.storage.metrics().free_bytes;
-            (reply.stats.groups, reply.stats.groups_led) =
-                (groups.len(), groups.iter().filter(|group| group.leads).count());
+            (reply.stats.groups, reply.stats.groups_led) = (
+                groups.len(),
+                groups.iter().filter(|group| group.is_leader).count(),
+            );
             reply.groups = groups.iter().map(GroupView::of).collect();
             reply.stored = stored(service, store, &self.account);
         }
-        reply.alarms = health::local(&reply, store.as_deref());
+        reply.alarms = health::local_alarms(&reply, store.as_deref());
         Ok(reply)
     }
 }
@@ -80,15 +82,19 @@ fn stored(service: &Service, store: &Store, account: &str) -> Totals {
         store.streams.visit_led(account, |stream| {
             scanned += 1;
             if let Some(class) = (stream.msgs > 0)
-                .then(|| Class::of(&stream.config))
-                .filter(|class| *class != Class::Internal)
+                .then(|| EntryClass::of(&stream.config))
+                .filter(|class| *class != EntryClass::Internal)
             {
                 totals.messages += stream.msgs;
                 totals.bytes += stream.bytes;
-                totals.queue_messages += if class == Class::Queue { stream.msgs } else { 0 };
+                totals.queue_messages += if class == EntryClass::Queue {
+                    stream.msgs
+                } else {
+                    0
+                };
             }
         });
-        service.caches.stored.offer(account, scanned, totals)
+        service.caches.stored.insert_if_large(account, scanned, totals)
     });
     Totals::clone(&totals)
 }
@@ -97,18 +103,18 @@ async fn traffic(service: &Service, account: Option<AccountId>) -> BTreeMap<Prot
     let sources = service.sources.clone();
     let mut parts = service
         .node
-        .ask_all(move |worker| of_worker(worker, &sources, account))
+        .query_workers(move |worker| worker_traffic(worker, &sources, account))
         .await
         .concat();
     for (protocol, source) in &service.sources {
-        if let Source::Tasks(registry) = source {
+        if let ConnectionSource::Tasks(registry) = source {
             parts.push((*protocol, registry.totals(account)));
         }
     }
     let mut all = BTreeMap::<Protocol, Traffic>::new();
     for (
         protocol,
-        census::Totals {
+        connection_registry::Totals {
             connections, traffic, ..
         },
     ) in parts
@@ -123,14 +129,14 @@ async fn traffic(service: &Service, account: Option<AccountId>) -> BTreeMap<Prot
     // The REST proxy and fixtures produce without a Kafka connection. A captured message counts for its own protocol.
     let kafka = all.entry(Protocol::Kafka).or_default();
     kafka.messages_in = 0;
-    for of in service
+    for known in service
         .node
         .accounts
         .all()
         .iter()
-        .filter(|of| account.is_none_or(|id| id == of.id))
+        .filter(|known| account.is_none_or(|id| id == known.id))
     {
-        for records in of.topics.snapshot(std::time::Instant::now()).values() {
+        for records in known.topics.snapshot(std::time::Instant::now()).values() {
             kafka.messages_in += records.produced - records.routed;
         }
     }
@@ -139,18 +145,18 @@ async fn traffic(service: &Service, account: Option<AccountId>) -> BTreeMap<Prot
 
 /// Returns a worker's traffic by protocol. In-process NATS clients belong to no frontend, so NATS gets all core traffic that no
 /// other protocol claims.
-fn of_worker(
+fn worker_traffic(
     worker: &Worker,
-    sources: &[(Protocol, Source)],
+    sources: &[(Protocol, ConnectionSource)],
     account: Option<AccountId>,
-) -> Vec<(Protocol, census::Totals)> {
-    let mut nats = census::Totals {
+) -> Vec<(Protocol, connection_registry::Totals)> {
+    let mut nats = connection_registry::Totals {
         traffic: account.map_or_else(|| worker.traffic(), |id| worker.account_traffic(id)),
-        ..census::Totals::default()
+        ..connection_registry::Totals::default()
     };
     let mut parts = Vec::new();
     for (protocol, source) in sources {
-        let Source::Workers { totals, .. } = source else {
+        let ConnectionSource::Workers { totals, .. } = source else {
             continue;
         };
         let (totals, rest) = (totals(account), &mut nats.traffic);

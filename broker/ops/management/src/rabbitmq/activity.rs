@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstem_core::auth::Reach;
+use mainstem_core::auth::WildcardScope;
 use mainstem_message::amqp::Stored;
-use mainstem_queues::{Wish, stream_of};
-use mainstem_streams::{Place, Streams};
+use mainstem_queues::{QueueDeclaration, stream_of};
+use mainstem_streams::{LeaderLocation, Streams};
 use serde::{Deserialize, Serialize};
 use wire_amqp::Properties;
 
@@ -17,7 +17,7 @@ use crate::{Result, Service};
 
 /// Limit on head messages read per request, because each is a storage read. `HEADS_TIME_BUDGET` limits the time.
 const MAX_HEADS: usize = 1000;
-const HEADS_TIME: Duration = Duration::from_millis(500);
+const HEADS_TIME_BUDGET: Duration = Duration::from_millis(500);
 
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct Activity {
@@ -29,16 +29,28 @@ pub(crate) struct Activity {
 
 impl Activity {
     /// Sums the nodes' counters, and reads the first message of those `queues` that the actor may read in full.
-    pub(super) async fn of(request: &Request, vhost: &Vhost, mut queues: Vec<String>) -> Result<Self> {
-        let (store, who, mut sum) = (request.service.store()?, vhost.actor.principal(), Self::default());
-        let is_wanted = request.wants("head_message_timestamp") && !who.denies_any(b">", Reach::Topics);
+    pub(super) async fn gather(request: &Request, vhost: &Vhost, mut queues: Vec<String>) -> Result<Self> {
+        let (store, principal, mut sum) =
+            (request.service.store()?, vhost.actor.principal(), Self::default());
+        let is_wanted =
+            request.wants("head_message_timestamp") && !principal.denies_any(b">", WildcardScope::Topics);
         queues.truncate(if is_wanted { MAX_HEADS } else { 0 });
-        queues.retain(|name| store.queues.check_subscription(who, &Wish::named(name)).is_ok());
+        queues.retain(|name| {
+            store
+                .queues
+                .check_subscription(principal, &QueueDeclaration::named(name))
+                .is_ok()
+        });
         if queues.is_empty() && !request.wants("message_stats") {
             return Ok(sum);
         }
-        let account = who.account().name.clone();
-        for part in request.service.survey()?.ask(&Collect { account, queues }).await {
+        let account = principal.account().name.clone();
+        for part in request
+            .service
+            .cluster_query()?
+            .call_all(&Collect { account, queues })
+            .await
+        {
             for (name, (published, routed)) in part.exchanges {
                 let totals = sum.exchanges.entry(name).or_default();
                 *totals = (totals.0 + published, totals.1 + routed);
@@ -79,7 +91,7 @@ impl NodeCall for Collect {
             return Ok(activity);
         };
         for queue in self.queues {
-            if start.elapsed() < HEADS_TIME
+            if start.elapsed() < HEADS_TIME_BUDGET
                 && let Some(timestamp) = head_timestamp(&store.streams, &self.account, &queue).await
             {
                 activity.head_timestamps.insert(queue, timestamp);
@@ -93,8 +105,8 @@ impl NodeCall for Collect {
 async fn head_timestamp(streams: &Arc<Streams>, account: &str, queue: &str) -> Option<u64> {
     let stream = stream_of(queue);
     streams
-        .place(account, &stream)
-        .filter(|place| *place == Place::Here)?;
+        .leader_location_by_name(account, &stream)
+        .filter(|location| *location == LeaderLocation::Local)?;
     let head = streams
         .tail(account, &stream, 1)
         .ok()?

@@ -128,7 +128,7 @@ async fn find(request: &Request, vhost: &Vhost) -> Result<Binding> {
 
 pub(super) async fn show(request: Request) -> Reply {
     let vhost = request.vhost()?;
-    Ok(request.one(render(&vhost, &find(&request, &vhost).await?)))
+    Ok(request.respond_with(render(&vhost, &find(&request, &vhost).await?)))
 }
 
 pub(super) async fn create(request: Request, body: Bytes) -> Reply {

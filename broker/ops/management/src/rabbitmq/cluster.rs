@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::queues::{self, Row};
 use super::request::Request;
-use super::{Reply, VERSION, connections, merged, stored};
+use super::{Reply, VERSION, connections, merged, put_response};
 use crate::model::{Alarm, ListQuery, Node, Overview, QueueCounts, Severity};
 use crate::{Error, Kind, Result};
 
@@ -29,7 +29,7 @@ fn cluster_name(overview: &Overview) -> &str {
 
 pub(super) async fn name(request: Request) -> Reply {
     let overview = request.service.overview(&request.actor).await?;
-    Ok(request.one(json!({ "name": cluster_name(&overview) })))
+    Ok(request.respond_with(json!({ "name": cluster_name(&overview) })))
 }
 
 pub(super) async fn overview(request: Request) -> Reply {
@@ -76,7 +76,7 @@ pub(super) async fn overview(request: Request) -> Reply {
         "queue_totals": queues::depth(&sum),
         "message_stats": queues::message_stats(&sum, rates),
     });
-    Ok(request.one(merged(fields, versions())))
+    Ok(request.respond_with(merged(fields, versions())))
 }
 
 fn render_node(node: &Node, alarms: &[Alarm]) -> Value {
@@ -112,7 +112,7 @@ pub(super) async fn nodes(request: Request) -> Reply {
         .iter()
         .map(|node| render_node(node, &overview.alarms));
     Ok(match request.optional("node") {
-        Some(name) => request.one(
+        Some(name) => request.respond_with(
             nodes
                 .find(|node| node["name"] == name)
                 .ok_or_else(|| Error::not_found("node", name))?,
@@ -137,12 +137,12 @@ pub(super) async fn health(request: Request) -> Reply {
             alarm.severity == Severity::Critical && alarm.kind != "node_down" && is_relevant(alarm)
         })
         .collect();
-    let (status, body) = verdict(&alarms, &overview.node);
+    let (status, body) = health_response(&alarms, &overview.node);
     Ok((status, Json(body)).into_response())
 }
 
 /// Builds the health response. A cluster-wide alarm is attributed to `own_node`, because typed clients require a node.
-fn verdict(alarms: &[&Alarm], own_node: &str) -> (StatusCode, Value) {
+fn health_response(alarms: &[&Alarm], own_node: &str) -> (StatusCode, Value) {
     let Some(first) = alarms.first() else {
         return (StatusCode::OK, json!({ "status": "ok" }));
     };
@@ -180,11 +180,11 @@ pub(super) async fn vhosts(request: Request) -> Reply {
 
 pub(super) async fn create_vhost(request: Request) -> Reply {
     let before = request.vhost();
-    provide_vhost(&request, request.path("vhost")).await?;
-    Ok(stored(&before))
+    ensure_vhost(&request, request.path("vhost")).await?;
+    Ok(put_response(&before))
 }
 
-pub(super) async fn provide_vhost(request: &Request, name: &str) -> Result<()> {
+pub(super) async fn ensure_vhost(request: &Request, name: &str) -> Result<()> {
     request.actor.require(Role::Administrator)?;
     match request.enter(name) {
         Ok(_) => Ok(()),
@@ -207,7 +207,7 @@ mod tests {
             node: None,
             message: "full".into(),
         };
-        let (status, body) = verdict(&[&alarm], "n1");
+        let (status, body) = health_response(&[&alarm], "n1");
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(body["alarms"], json!([{ "node": "n1", "resource": "disk" }]));
     }

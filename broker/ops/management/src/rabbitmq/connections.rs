@@ -11,7 +11,7 @@ use super::{Reply, no_content};
 use crate::model::{ClientSubscription, Connection, ConnectionFilter, ListQuery, Protocol};
 use crate::{Error, Kind, Result};
 
-async fn all<'a>(
+async fn list_connections<'a>(
     request: &Request,
     vhosts: &'a [Vhost],
     protocols: &[Protocol],
@@ -41,7 +41,7 @@ async fn all<'a>(
 }
 
 pub(super) async fn count_channels(request: &Request, vhosts: &[Vhost]) -> Result<usize> {
-    Ok(all(request, vhosts, &[Protocol::Amqp], false)
+    Ok(list_connections(request, vhosts, &[Protocol::Amqp], false)
         .await?
         .iter()
         .map(|(_, connection)| connection.channels)
@@ -82,7 +82,7 @@ fn render(vhost: &Vhost, connection: &Connection) -> Value {
 
 pub(super) async fn list(request: Request) -> Reply {
     let vhosts = request.vhosts()?;
-    let all = all(
+    let all = list_connections(
         &request,
         &vhosts,
         &[Protocol::Amqp, Protocol::Mqtt, Protocol::Stomp],
@@ -153,7 +153,7 @@ fn render_consumer(
 
 pub(super) async fn channels(request: Request) -> Reply {
     let (vhosts, only) = (request.vhosts()?, request.optional("channel"));
-    let mut all = all(&request, &vhosts, &[Protocol::Amqp], true).await?;
+    let mut all = list_connections(&request, &vhosts, &[Protocol::Amqp], true).await?;
     all.retain(|(_, connection)| !connection.embedded);
     if request.optional("connection").is_some() {
         let (_, wanted) = find(&request).await?;
@@ -174,7 +174,7 @@ pub(super) async fn channels(request: Request) -> Reply {
 
 pub(super) async fn consumers(request: Request) -> Reply {
     let vhosts = request.vhosts()?;
-    let all = all(&request, &vhosts, &[Protocol::Amqp, Protocol::Stomp], true).await?;
+    let all = list_connections(&request, &vhosts, &[Protocol::Amqp, Protocol::Stomp], true).await?;
     let streams = &request.service.store()?.streams;
     let consumers = all.iter().flat_map(|(vhost, connection)| {
         connection
@@ -199,7 +199,7 @@ async fn find(request: &Request) -> Result<(Vhost, Connection)> {
 
 pub(super) async fn show(request: Request) -> Reply {
     let (vhost, connection) = find(&request).await?;
-    Ok(request.one(render(&vhost, &connection)))
+    Ok(request.respond_with(render(&vhost, &connection)))
 }
 
 pub(super) async fn close(request: Request) -> Reply {

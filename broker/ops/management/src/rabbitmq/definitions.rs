@@ -45,7 +45,7 @@ pub(super) async fn export(request: Request) -> Reply {
         });
 
         vhost_list.push(json!({ "name": vhost.name }));
-        policy_list.extend(policies::of(&request, vhost)?);
+        policy_list.extend(policies::list_in_vhost(&request, vhost)?);
         exchange_list.extend(
             all_exchanges
                 .iter()
@@ -69,7 +69,7 @@ pub(super) async fn export(request: Request) -> Reply {
         .into_iter()
         .zip(lists)
         .chain(SKIPPED.map(|kind| (kind, Vec::new())));
-    Ok(request.one(merged(all.collect(), cluster::versions())))
+    Ok(request.respond_with(merged(all.collect(), cluster::versions())))
 }
 
 /// Imports definitions. As in RabbitMQ, a failed item does not end the import, and an existing queue or exchange is left
@@ -130,7 +130,7 @@ pub(super) async fn import(request: Request, body: Bytes) -> Reply {
     if warnings.is_empty() {
         return Ok(no_content());
     }
-    Ok(request.one(json!({ "warning": warnings.join("; ") })))
+    Ok(request.respond_with(json!({ "warning": warnings.join("; ") })))
 }
 
 /// Combines an import's failures into one error. It has the status of the last failure, which may have ended the import.
@@ -157,7 +157,7 @@ async fn import_one(request: &Request, kind: &str, mut item: Fields) -> Result<O
         .actor;
     let name = item.required(if kind == "bindings" { "source" } else { "name" })?;
     let created = match kind {
-        "vhosts" if only.is_none() => cluster::provide_vhost(request, name).await,
+        "vhosts" if only.is_none() => cluster::ensure_vhost(request, name).await,
         "policies" => service.set_policy(&actor, policies::parse(name, item)?).await,
         "exchanges" if !is_predeclared(name) => {
             service

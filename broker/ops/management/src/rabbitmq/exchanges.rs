@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::activity::Activity;
 use super::rates::add_counter;
 use super::request::{Fields, Request, Vhost};
-use super::{Reply, merged, no_content, stored};
+use super::{Reply, merged, no_content, put_response};
 use crate::Result;
 use crate::model::{Exchange, ListQuery};
 
@@ -62,7 +62,7 @@ pub(super) async fn list(request: Request) -> Reply {
             .await?
             .items;
         exchanges.insert(0, default_exchange());
-        let activity = Activity::of(request, &vhost, Vec::new()).await?;
+        let activity = Activity::gather(request, &vhost, Vec::new()).await?;
         all.push((vhost, exchanges, activity));
     }
     let items = all.iter().flat_map(|(vhost, exchanges, activity)| {
@@ -79,8 +79,8 @@ pub(super) async fn show(request: Request) -> Reply {
         "" => default_exchange(),
         name => request.service.exchange(&vhost.actor, name).await?,
     };
-    let activity = Activity::of(&request, &vhost, Vec::new()).await?;
-    Ok(request.one(with_stats(&request, &vhost, &exchange, &activity)))
+    let activity = Activity::gather(&request, &vhost, Vec::new()).await?;
+    Ok(request.respond_with(with_stats(&request, &vhost, &exchange, &activity)))
 }
 
 pub(super) async fn declare(request: Request, body: Bytes) -> Reply {
@@ -90,7 +90,7 @@ pub(super) async fn declare(request: Request, body: Bytes) -> Reply {
     );
     let before = request.service.exchange(&actor, &exchange.name).await;
     request.service.create_exchange(&actor, &exchange).await?;
-    Ok(stored(&before))
+    Ok(put_response(&before))
 }
 
 pub(super) async fn delete(request: Request) -> Reply {

@@ -66,19 +66,19 @@ impl Request {
         Ok(listing)
     }
 
-    pub(super) fn one(&self, item: Value) -> Response {
+    pub(super) fn respond_with(&self, item: Value) -> Response {
         Json(self.columns(item)).into_response()
     }
 
     /// Responds with the first item if the path has a `name`, otherwise with the whole list.
     pub(super) fn one_or_all(
         &self,
-        what: &str,
+        noun: &str,
         name: Option<&str>,
         mut items: impl Iterator<Item = Value>,
     ) -> Reply {
         Ok(match name {
-            Some(name) => self.one(items.next().ok_or_else(|| Error::not_found(what, name))?),
+            Some(name) => self.respond_with(items.next().ok_or_else(|| Error::not_found(noun, name))?),
             None => self.listing()?.respond(items)?,
         })
     }

@@ -57,7 +57,7 @@ pub(super) async fn publish(request: Request, body: Bytes) -> Reply {
     };
     let target = format!("exchange {exchange:?}, key {key:?}");
     let routed = audit_publish(&actor, "exchange.publish", &target, work).await?;
-    Ok(request.one(json!({ "routed": routed })))
+    Ok(request.respond_with(json!({ "routed": routed })))
 }
 
 fn properties<'a>(given: &'a Fields, headers: Option<&'a [u8]>) -> Result<Properties<'a>> {
@@ -65,7 +65,7 @@ fn properties<'a>(given: &'a Fields, headers: Option<&'a [u8]>) -> Result<Proper
         Ok::<_, Error>(
             given
                 .text(name)?
-                .map(amqp::short)
+                .map(amqp::check_short_string)
                 .transpose()?
                 .map(|text| ShortBytes(text.as_bytes())),
         )

@@ -165,7 +165,7 @@ impl IntoResponse for Failure {
 }
 
 /// The response to a PUT: 201 if the lookup before the change found nothing, otherwise 204.
-fn stored<T>(before: &Result<T>) -> Response {
+fn put_response<T>(before: &Result<T>) -> Response {
     match before {
         Err(error) if error.kind == Kind::NotFound => StatusCode::CREATED.into_response(),
         _ => no_content(),

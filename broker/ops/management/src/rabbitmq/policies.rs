@@ -5,10 +5,10 @@ use mainstem_queues::Policy;
 use serde_json::{Value, json};
 
 use super::request::{Fields, Request, Vhost};
-use super::{Reply, merged, no_content, stored};
+use super::{Reply, merged, no_content, put_response};
 use crate::{Error, Kind, Result};
 
-pub(super) fn of(request: &Request, vhost: &Vhost) -> Result<Vec<Value>> {
+pub(super) fn list_in_vhost(request: &Request, vhost: &Vhost) -> Result<Vec<Value>> {
     let policies = request.service.policies(&vhost.actor)?;
     Ok(policies
         .iter()
@@ -28,7 +28,7 @@ pub(super) fn parse(name: &str, fields: &Fields) -> Result<Policy> {
 }
 
 fn find(request: &Request) -> Result<Value> {
-    let (name, all) = (request.path("policy"), of(request, &request.vhost()?)?);
+    let (name, all) = (request.path("policy"), list_in_vhost(request, &request.vhost()?)?);
     all.into_iter()
         .find(|policy| policy["name"] == name)
         .ok_or_else(|| Error::not_found("policy", name))
@@ -38,13 +38,13 @@ pub(super) async fn list(request: Request) -> Reply {
     let all = request
         .vhosts()?
         .iter()
-        .map(|vhost| of(&request, vhost))
+        .map(|vhost| list_in_vhost(&request, vhost))
         .collect::<Result<Vec<_>>>()?;
     Ok(request.listing()?.respond(all.into_iter().flatten())?)
 }
 
 pub(super) async fn show(request: Request) -> Reply {
-    Ok(request.one(find(&request)?))
+    Ok(request.respond_with(find(&request)?))
 }
 
 pub(super) async fn set(request: Request, body: Bytes) -> Reply {
@@ -56,7 +56,7 @@ pub(super) async fn set(request: Request, body: Bytes) -> Reply {
         .service
         .set_policy(&request.vhost()?.actor, policy)
         .await?;
-    Ok(stored(&before))
+    Ok(put_response(&before))
 }
 
 pub(super) async fn delete(request: Request) -> Reply {

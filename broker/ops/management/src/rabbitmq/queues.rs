@@ -12,7 +12,7 @@ use super::activity::Activity;
 use super::list::Listing;
 use super::rates::{MIN_SPAN, add_counter};
 use super::request::{Fields, Request, Vhost};
-use super::{Reply, merged, no_content, stored};
+use super::{Reply, merged, no_content, put_response};
 use crate::model::{ListQuery, NewQueue, Queue, QueueCounts};
 use crate::{Kind, Result};
 
@@ -114,11 +114,11 @@ async fn read<'a>(
             None => request.service.queues(&vhost.actor, &ListQuery::all()).await?,
         };
         filtered += page.total;
-        let room = window.map_or(usize::MAX, |(_, size)| size - rows.len());
+        let remaining = window.map_or(usize::MAX, |(_, size)| size - rows.len());
         rows.extend(
             page.items
                 .into_iter()
-                .take(room)
+                .take(remaining)
                 .map(|queue| Row::new(request, vhost, queue)),
         );
     }
@@ -143,7 +143,7 @@ pub(super) async fn show(request: Request) -> Reply {
     }
     require_counts(&row)?;
     let activities = activities(&request, std::slice::from_ref(&row)).await?;
-    Ok(request.one(renderer(&request, &vhosts, activities)?(&row)))
+    Ok(request.respond_with(renderer(&request, &vhosts, activities)?(&row)))
 }
 
 /// Fetches the activity of each virtual host. Rows of the same virtual host must be adjacent.
@@ -157,7 +157,10 @@ async fn activities(request: &Request, mut rows: &[Row<'_>]) -> Result<HashMap<S
             .filter(has_messages)
             .map(|row| row.queue.name.clone())
             .collect();
-        all.insert(vhost.name.clone(), Activity::of(request, vhost, queues).await?);
+        all.insert(
+            vhost.name.clone(),
+            Activity::gather(request, vhost, queues).await?,
+        );
         rows = rest;
     }
     Ok(all)
@@ -281,7 +284,7 @@ pub(super) async fn declare(request: Request, body: Bytes) -> Reply {
     );
     let before = request.service.queue(&actor, &queue.name).await;
     request.service.create_queue(&actor, &queue).await?;
-    Ok(stored(&before))
+    Ok(put_response(&before))
 }
 
 pub(super) async fn delete(request: Request) -> Reply {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::{StatusCode, request};
-use front_http_common::{Acting, Rejection};
+use front_http_common::{Rejection, RequestActor};
 use mainstem_core::auth::Actor;
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use serde_json::{Map, Value};
@@ -34,7 +34,7 @@ impl FromRequestParts<State> for Request {
 
     async fn from_request_parts(parts: &mut request::Parts, state: &State) -> Result<Self, Rejection> {
         let invalid = |text| Rejection::new(StatusCode::BAD_REQUEST, text);
-        let Acting(actor) = Acting::from_request_parts(parts, state).await?;
+        let RequestActor(actor) = RequestActor::from_request_parts(parts, state).await?;
         let Path(path) = Path::from_request_parts(parts, state)
             .await
             .map_err(|error| invalid(error.body_text()))?;

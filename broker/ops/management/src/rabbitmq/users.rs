@@ -19,7 +19,7 @@ fn render(name: &str, role: Option<Role>) -> Value {
 }
 
 pub(super) async fn whoami(request: Request) -> Reply {
-    Ok(request.one(render(request.actor.name(), Some(request.actor.role()))))
+    Ok(request.respond_with(render(request.actor.name(), Some(request.actor.role()))))
 }
 
 /// Iterates over those of `vhosts` that the user may access, with its permissions in each.

@@ -14,15 +14,15 @@ pub(in crate::start) struct Members {
     own: NodeId,
     transport: Arc<Transport>,
     live: Arc<Cluster>,
-    known: Mutex<Known>,
+    peers_state: Mutex<PeerAddresses>,
     /// Notified when discovery reports the reachable nodes.
-    met: Notify,
+    seen_changed: Notify,
     /// The other members, to be saved for the next start.
-    kept: watch::Sender<BTreeMap<NodeId, String>>,
+    to_save: watch::Sender<BTreeMap<NodeId, String>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct PeerAddresses {
     /// Reachable nodes, with the address at which each was reached.
     seen: BTreeMap<NodeId, String>,
     /// Cluster members, with their last known addresses.
@@ -37,96 +37,96 @@ impl Members {
     pub(super) fn new(
         transport: &Arc<Transport>,
         live: &Arc<Cluster>,
-        remembered: BTreeMap<NodeId, String>,
+        saved: BTreeMap<NodeId, String>,
         is_renamed: bool,
     ) -> Arc<Self> {
         Arc::new(Self {
             own: transport.node_id(),
             transport: Arc::clone(transport),
             live: Arc::clone(live),
-            met: Notify::new(),
-            kept: watch::Sender::new(remembered.clone()),
-            known: Mutex::new(Known {
+            seen_changed: Notify::new(),
+            to_save: watch::Sender::new(saved.clone()),
+            peers_state: Mutex::new(PeerAddresses {
                 // A node without peers has no member to wait for.
-                is_renamed: is_renamed && !remembered.is_empty(),
-                members: remembered,
-                ..Known::default()
+                is_renamed: is_renamed && !saved.is_empty(),
+                members: saved,
+                ..PeerAddresses::default()
             }),
         })
     }
 
     /// Subscribes to changes of the other members and their addresses.
-    pub(super) fn to_remember(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
-        self.kept.subscribe()
+    pub(super) fn subscribe(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
+        self.to_save.subscribe()
     }
 
     /// Returns the other members and their last known addresses.
-    pub(super) fn remembered(&self) -> BTreeMap<NodeId, String> {
-        self.kept.borrow().clone()
+    pub(super) fn last_known(&self) -> BTreeMap<NodeId, String> {
+        self.to_save.borrow().clone()
     }
 
     /// Returns the addresses to probe: those configured, and the other members' last known ones.
     pub(super) fn addresses(&self, options: &ClusterOptions) -> Vec<String> {
         let mut addresses: BTreeSet<String> = options.peers.iter().cloned().collect();
-        addresses.extend(self.remembered().into_values());
+        addresses.extend(self.last_known().into_values());
         addresses.into_iter().collect()
     }
 
     /// Waits until a known member confirms that the renamed cluster is the same cluster.
-    pub(super) async fn are_the_same(&self) {
+    pub(super) async fn wait_for_rename_confirmation(&self) {
         while self.lock().is_renamed {
-            self.met.notified().await;
+            self.seen_changed.notified().await;
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock()
+    fn lock(&self) -> MutexGuard<'_, PeerAddresses> {
+        self.peers_state.lock()
     }
 
     /// Records the result of a startup probe, unless reachable nodes are already known, since discovery has better information.
-    pub(super) fn see_first(&self, seen: BTreeMap<NodeId, String>) {
+    pub(super) fn set_initial_seen(&self, seen: BTreeMap<NodeId, String>) {
         if self.lock().seen.is_empty() {
             self.set_seen(seen);
         }
     }
 
     pub(super) fn set_seen(&self, seen: BTreeMap<NodeId, String>) {
-        let mut known = self.lock();
-        known.set_seen(seen);
-        self.met.notify_one();
-        self.tell(&known);
+        let mut peers_state = self.lock();
+        peers_state.set_seen(seen);
+        self.seen_changed.notify_one();
+        self.publish(&peers_state);
     }
 
     /// Whether the links to all reachable nodes are up.
     pub(super) fn are_linked(&self) -> bool {
-        let known = self.lock();
-        let mut others = known.seen.keys().filter(|id| **id != self.own);
+        let peers_state = self.lock();
+        let mut others = peers_state.seen.keys().filter(|id| **id != self.own);
         others.all(|id| self.live.is_linked(*id))
     }
 
     /// Applies the replicated membership, which has each node's self-reported address.
     pub(super) fn set_recorded(&self, recorded: &BTreeMap<NodeId, String>) {
-        let mut known = self.lock();
-        known.set_recorded(recorded);
-        self.tell(&known);
+        let mut peers_state = self.lock();
+        peers_state.set_recorded(recorded);
+        self.publish(&peers_state);
     }
 
-    fn tell(&self, known: &Known) {
-        let mut peers = known.peers();
+    fn publish(&self, peers_state: &PeerAddresses) {
+        let mut peers = peers_state.peers();
         peers.remove(&self.own);
         self.transport.set_peers(peers.clone());
         self.live.set_peers(peers);
-        let mut members = known.members.clone();
+        let mut members = peers_state.members.clone();
         members.remove(&self.own);
-        self.kept.send_if_modified(|kept| {
-            let is_other = *kept != members;
-            *kept = members;
-            is_other
+        self.to_save.send_if_modified(|to_save| {
+            let has_changed = *to_save != members;
+            *to_save = members;
+            has_changed
         });
     }
 }
 
-impl Known {
+impl PeerAddresses {
     fn set_seen(&mut self, seen: BTreeMap<NodeId, String>) {
         self.is_renamed &= !seen.keys().any(|id| self.members.contains_key(id));
         self.seen = if self.is_renamed { BTreeMap::new() } else { seen };
@@ -143,11 +143,11 @@ impl Known {
             return;
         }
         // Prefer the address at which a node was reached: its self-reported name may not resolve for others.
-        let place = |(id, said): (&NodeId, &String)| {
+        let with_address = |(id, reported): (&NodeId, &String)| {
             let reached = self.seen.get(id).or_else(|| self.members.get(id));
-            (*id, reached.unwrap_or(said).clone())
+            (*id, reached.unwrap_or(reported).clone())
         };
-        self.members = recorded.iter().map(place).collect();
+        self.members = recorded.iter().map(with_address).collect();
     }
 
     fn peers(&self) -> BTreeMap<NodeId, String> {
@@ -162,45 +162,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn under_a_new_name_others_wait_for_members() {
-        let members = places(&[(1, "one:1"), (2, "two:1")]);
-        let mut known = Known {
+    fn after_a_rename_unknown_nodes_are_ignored_until_a_member_is_seen() {
+        let members = address_map(&[(1, "one:1"), (2, "two:1")]);
+        let mut peers_state = PeerAddresses {
             members: members.clone(),
             is_renamed: true,
-            ..Known::default()
+            ..PeerAddresses::default()
         };
-        known.set_seen(places(&[(8, "eight:1"), (9, "nine:1")]));
-        assert_eq!(known.peers(), members, "they may be of another cluster");
-        known.set_seen(places(&[(2, "two:2"), (9, "nine:1")]));
+        peers_state.set_seen(address_map(&[(8, "eight:1"), (9, "nine:1")]));
+        assert_eq!(peers_state.peers(), members, "they may be of another cluster");
+        peers_state.set_seen(address_map(&[(2, "two:2"), (9, "nine:1")]));
         assert_eq!(
-            known.peers(),
-            places(&[(1, "one:1"), (2, "two:2"), (9, "nine:1")])
+            peers_state.peers(),
+            address_map(&[(1, "one:1"), (2, "two:2"), (9, "nine:1")])
         );
-        known.set_seen(places(&[(9, "nine:1")]));
-        assert_eq!(known.peers().len(), 3);
+        peers_state.set_seen(address_map(&[(9, "nine:1")]));
+        assert_eq!(peers_state.peers().len(), 3);
     }
 
-    fn places(of: &[(NodeId, &str)]) -> BTreeMap<NodeId, String> {
-        of.iter().map(|(id, at)| (*id, (*at).to_owned())).collect()
+    fn address_map(entries: &[(NodeId, &str)]) -> BTreeMap<NodeId, String> {
+        entries.iter().map(|(id, at)| (*id, (*at).to_owned())).collect()
     }
 
     #[test]
-    fn where_a_node_was_reached_counts_more_than_what_it_says() {
-        let mut known = Known::default();
-        let recorded = places(&[(1, "one:1"), (2, "two:1")]);
-        known.set_recorded(&recorded);
-        assert_eq!(known.peers(), recorded);
-        known.set_seen(places(&[(2, "10.0.0.2:1"), (9, "10.0.0.9:1")]));
-        let reached = places(&[(1, "one:1"), (2, "10.0.0.2:1"), (9, "10.0.0.9:1")]);
-        assert_eq!(known.peers(), reached);
-        known.set_recorded(&recorded);
-        assert_eq!(known.peers(), reached);
+    fn observed_address_overrides_reported_address() {
+        let mut peers_state = PeerAddresses::default();
+        let recorded = address_map(&[(1, "one:1"), (2, "two:1")]);
+        peers_state.set_recorded(&recorded);
+        assert_eq!(peers_state.peers(), recorded);
+        peers_state.set_seen(address_map(&[(2, "10.0.0.2:1"), (9, "10.0.0.9:1")]));
+        let reached = address_map(&[(1, "one:1"), (2, "10.0.0.2:1"), (9, "10.0.0.9:1")]);
+        assert_eq!(peers_state.peers(), reached);
+        peers_state.set_recorded(&recorded);
+        assert_eq!(peers_state.peers(), reached);
         // An unreachable member keeps its last address, and unreachable non-members are forgotten.
-        known.set_seen(places(&[]));
-        assert_eq!(known.peers(), places(&[(1, "one:1"), (2, "10.0.0.2:1")]));
-        known.set_recorded(&places(&[(1, "one:1")]));
-        assert_eq!(known.peers(), places(&[(1, "one:1")]));
-        known.set_recorded(&places(&[]));
-        assert_eq!(known.peers(), places(&[(1, "one:1")]));
+        peers_state.set_seen(address_map(&[]));
+        assert_eq!(
+            peers_state.peers(),
+            address_map(&[(1, "one:1"), (2, "10.0.0.2:1")])
+        );
+        peers_state.set_recorded(&address_map(&[(1, "one:1")]));
+        assert_eq!(peers_state.peers(), address_map(&[(1, "one:1")]));
+        peers_state.set_recorded(&address_map(&[]));
+        assert_eq!(peers_state.peers(), address_map(&[(1, "one:1")]));
     }
 }

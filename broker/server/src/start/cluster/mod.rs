@@ -1,7 +1,7 @@
 //! This node's cluster membership: the cluster listener, peer discovery, bootstrap, and advertising client addresses.
 
+mod duplicate_names;
 mod members;
-mod names;
 mod rename;
 mod routes;
 mod urls;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use front_nats::{ConnectUrls, Front};
-use mainstem_cluster::{ClientUrls, Cluster, Decision, Discovery, Present};
+use mainstem_cluster::{ClientUrls, Cluster, Decision, Discovery, RunningPeers};
 use mainstem_config::options::{ClusterOptions, ClusterTls, Options};
 use mainstem_net::Listener;
 use mainstem_net::config::ListenAddr;
@@ -23,17 +23,17 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::members::Members;
-use self::routes::{host_and_port, look};
+use self::routes::{host_and_port, snapshot_source};
 use super::StartError;
-use super::data_dir::aside;
-use super::data_dir::identity::{self, Number};
-use super::data_dir::{recover, remembered};
+use super::data_dir::identity::{self, NodeIdentity};
+use super::data_dir::quarantine;
+use super::data_dir::{peer_file, recover};
 
 /// Upper limit of the default number of Raft groups that a node leads.
-const MAX_GROUPS: usize = 8;
+const MAX_DEFAULT_GROUPS: usize = 8;
 
 /// This node's cluster transport, identity and background tasks.
-pub(super) struct Clustered {
+pub(super) struct ClusterNode {
     pub(super) transport: Arc<Transport>,
     pub(super) live: Arc<Cluster>,
     tls: Option<Tls>,
@@ -41,22 +41,22 @@ pub(super) struct Clustered {
     pub(super) bound: SocketAddr,
     /// The address that this node advertises to its peers.
     address: String,
-    pub(super) number: Number,
+    pub(super) identity: NodeIdentity,
     /// The data directory, if the node lost its data and has not yet rejoined the cluster.
-    rejoins: Option<PathBuf>,
+    rejoin_dir: Option<PathBuf>,
     /// Set if an operator has ordered a forced recovery as a single node.
-    recovers: bool,
+    is_forced_recovery: bool,
     pub(super) members: Arc<Members>,
     /// This node's handshake message.
-    own: Hello,
+    own_hello: Hello,
     stop: watch::Sender<bool>,
     listening: Option<JoinHandle<()>>,
     /// The task that probes for running peers at startup.
-    reaching: Option<JoinHandle<()>>,
+    initial_probe: Option<JoinHandle<()>>,
     pub(super) tasks: Vec<JoinHandle<()>>,
 }
 
-impl Clustered {
+impl ClusterNode {
     /// Starts the cluster listener, which accepts up to `max_connections`. Returns `None` if clustering is disabled.
     pub(super) fn start(
         options: &Options,
@@ -66,22 +66,22 @@ impl Clustered {
         let Some(listen) = &options.cluster.listen else {
             return Ok(None);
         };
-        let number = identity::of_options(options)?;
-        let folder = super::streams::folder(options);
+        let node_identity = identity::load(options)?;
+        let dir = super::streams::store_dir(options);
         let listener = bind(listen)?;
         let bound = listener.local_addr();
         let (address, anywhere) = own_address(&options.cluster, bound);
         let name = front.server_name();
         let tls = options.cluster.tls.as_ref().map(tls).transpose()?;
         let transport = Transport::new(mainstem_transport::Options {
-            node_id: number.number,
+            node_id: node_identity.node_id,
             cluster: options.cluster.name.clone(),
             name: name.clone(),
-            level: mainstem_streams::LEVEL,
+            format_version: mainstem_streams::FORMAT_VERSION,
             max_connections,
             tls: tls.clone(),
             login: options.cluster.login.clone(),
-            shown: options.cluster.shown.clone(),
+            own_login: options.cluster.own_login.clone(),
             ..mainstem_transport::Options::default()
         });
         let live = Cluster::new(
@@ -92,7 +92,10 @@ impl Clustered {
                 ..mainstem_cluster::Options::default()
             },
         );
-        front.set_cluster(&options.cluster.name, look(&options.cluster, &address, &live));
+        front.set_cluster(
+            &options.cluster.name,
+            snapshot_source(&options.cluster, &address, &live),
+        );
         tracing::info!("Cluster name is {}", options.cluster.name);
         tracing::info!("Listening for route connections on {bound}");
         if !bound.ip().to_canonical().is_loopback() && tls.is_none() && options.cluster.login.is_none() {
@@ -103,24 +106,24 @@ impl Clustered {
         }
         let own = Hello {
             cluster: options.cluster.name.clone(),
-            node_id: number.number,
+            node_id: node_identity.node_id,
             name,
             address: address.clone(),
             anywhere,
             ..Hello::default()
         };
         let (stop, stopped) = watch::channel(false);
-        let stores = options.streams.enabled;
-        let remembered = if stores {
-            remembered::read(&folder)
+        let has_streams = options.streams.enabled;
+        let saved_peers = if has_streams {
+            peer_file::read(&dir)
         } else {
             BTreeMap::new()
         };
-        let members = Members::new(&transport, &live, remembered, number.is_renamed);
-        let remembering =
-            stores.then(|| tokio::spawn(remembered::keep(folder.clone(), members.to_remember())));
+        let members = Members::new(&transport, &live, saved_peers, node_identity.is_renamed);
+        let save_task =
+            has_streams.then(|| tokio::spawn(peer_file::save_on_change(dir.clone(), members.subscribe())));
         transport.set_hello(own.clone());
-        let reaching = reach(
+        let initial_probe = probe_at_startup(
             Arc::clone(&transport),
             Arc::clone(&members),
             members.addresses(&options.cluster),
@@ -137,39 +140,40 @@ impl Clustered {
             tls,
             bound,
             address,
-            number,
-            recovers: options.streams.enabled && recover::is_ordered(&folder),
-            rejoins: Some(folder).filter(|folder| options.streams.enabled && aside::is_rejoining(folder)),
+            identity: node_identity,
+            is_forced_recovery: options.streams.enabled && recover::is_requested(&dir),
+            rejoin_dir: Some(dir).filter(|dir| options.streams.enabled && quarantine::is_rejoining(dir)),
             members,
-            own,
+            own_hello: own,
             stop,
             listening: Some(listening),
-            reaching: Some(tokio::spawn(reaching)),
-            tasks: remembering.into_iter().collect(),
+            initial_probe: Some(tokio::spawn(initial_probe)),
+            tasks: save_task.into_iter().collect(),
         }))
     }
 
     /// Converts a standalone node into the first node of a cluster. Fails if a peer also has data, because the two data sets
     /// cannot be merged.
-    pub(super) async fn grow(&self, options: &Options) -> Result<(), StartError> {
-        if !self.number.grows {
+    pub(super) async fn convert_standalone(&self, options: &Options) -> Result<(), StartError> {
+        if !self.identity.was_standalone {
             return Ok(());
         }
         // Announce this node as initialized, so that a peer that is converting at the same time detects the conflict.
         self.transport.set_hello(Hello {
             initialised: true,
-            ..self.own.clone()
+            ..self.own_hello.clone()
         });
         for address in &options.cluster.peers {
-            let answered = self.transport.hello(address, GREETING).await.ok();
-            let other = answered.filter(|hello| {
+            let response = self.transport.hello(address, HELLO_TIMEOUT).await.ok();
+            let other = response.filter(|hello| {
                 // Compare ID, address and name: hosts may share a name, and all standalone nodes have the same ID.
-                let own = &self.own;
+                let own = &self.own_hello;
                 let is_own =
                     (hello.node_id, &hello.address, &hello.name) == (own.node_id, &own.address, &own.name);
                 !is_own
             });
-            if let Some(other) = other.filter(|other| other.initialised || other.node_id == self.own.node_id)
+            if let Some(other) =
+                other.filter(|other| other.initialised || other.node_id == self.own_hello.node_id)
             {
                 return Err(StartError::Streams(format!(
                     "the data directory belongs to a standalone node, and {} at {} also has streams: only \
@@ -184,7 +188,8 @@ impl Clustered {
             "converting this standalone node into the first node of cluster {}",
             options.cluster.name
         );
-        identity::keep(&super::streams::folder(options), &options.cluster.name).map_err(of_number)
+        identity::adopt_into_cluster(&super::streams::store_dir(options), &options.cluster.name)
+            .map_err(node_id_error)
     }
 
     /// Starts peer discovery, bootstraps the cluster if this node is chosen to, and keeps clients informed of the other nodes'
@@ -195,122 +200,122 @@ impl Clustered {
         front: &Arc<Front>,
         streams: Option<Arc<Streams>>,
     ) {
-        let of_cluster = Arc::clone(front);
+        let shared_front = Arc::clone(front);
         let runtime = tokio::runtime::Handle::current();
-        self.live.on_urls(move |urls| {
-            of_cluster.set_connect_urls(ConnectUrls {
+        self.live.on_urls_changed(move |urls| {
+            shared_front.set_connect_urls(ConnectUrls {
                 tcp: urls.tcp,
                 websocket: urls.websocket,
             });
-            let front = Arc::clone(&of_cluster);
+            let front = Arc::clone(&shared_front);
             runtime.spawn(async move { front.broadcast_info().await });
         });
-        self.tell_urls(front);
+        self.advertise_urls(front);
         let initialised = match &streams {
-            Some(streams) => streams.has_begun().await,
+            Some(streams) => streams.is_bootstrapped().await,
             None => false,
         };
         let own = Hello {
             // A node that lost its data already belongs to a cluster, so it must not bootstrap a new one or help to.
-            initialised: initialised || self.rejoins.is_some(),
-            ..self.own.clone()
+            initialised: initialised || self.rejoin_dir.is_some(),
+            ..self.own_hello.clone()
         };
-        if let (Some(folder), Some(streams)) = (self.rejoins.take(), &streams) {
+        if let (Some(dir), Some(streams)) = (self.rejoin_dir.take(), &streams) {
             tracing::warn!(
                 "this node has no data and is waiting to join the cluster: it will resynchronize from its \
                  peers"
             );
-            self.tasks.push(tokio::spawn(rejoin(folder, Arc::clone(streams))));
+            self.tasks.push(tokio::spawn(rejoin(dir, Arc::clone(streams))));
         }
         let mut discovery = Discovery::new(Arc::clone(&self.transport), options.peers.clone(), own);
         if let Some(founder) = &options.founder {
-            discovery = discovery.only_with(founder);
+            discovery = discovery.require_founder(founder);
         }
-        let seen = discovery.seen();
+        let seen = discovery.discovered();
         self.tasks
             .push(tokio::spawn(follow_seen(Arc::clone(&self.members), seen)));
         self.tasks.push(tokio::spawn(discover(discovery, streams)));
-        let names = names::watch(
+        let names = duplicate_names::watch(
             Arc::downgrade(&self.live),
-            self.own.node_id,
-            self.own.name.clone(),
+            self.own_hello.node_id,
+            self.own_hello.name.clone(),
         );
         self.tasks.push(tokio::spawn(names));
     }
 
     /// Advertises this node's client addresses to its peers.
-    pub(super) fn tell_urls(&self, front: &Front) {
-        self.live.set_urls(urls::of_clients(front));
+    pub(super) fn advertise_urls(&self, front: &Front) {
+        self.live.set_urls(urls::client_urls(front));
     }
 
     /// Uses `tls` for future connections to and from peers.
-    pub(super) fn renew(&self, tls: &Tls) {
+    pub(super) fn renew_tls(&self, tls: &Tls) {
         if let Some(own) = &self.tls {
             own.renew(tls);
         }
     }
 
     /// Stops advertising this node's client addresses.
-    pub(super) fn hide_urls(&self) {
+    pub(super) fn withdraw_urls(&self) {
         self.live.set_urls(ClientUrls::default());
     }
 
     /// Waits briefly for the links to running peers, because peers advertise this node to their clients as soon as it starts
     /// serving.
     pub(super) async fn await_links(&mut self) {
-        let reaching = self.reaching.take();
+        let initial_probe = self.initial_probe.take();
         let linked = async {
-            if let Some(reaching) = reaching {
+            if let Some(initial_probe) = initial_probe {
                 // The probe has its own timeout.
-                let _ = reaching.await;
+                let _ = initial_probe.await;
             }
             while !self.members.are_linked() {
-                tokio::time::sleep(LINK_LOOK).await;
+                tokio::time::sleep(LINK_POLL_INTERVAL).await;
             }
         };
         // On timeout, continue: the links will come up later.
-        let _ = tokio::time::timeout(LINKING, linked).await;
+        let _ = tokio::time::timeout(LINK_TIMEOUT, linked).await;
     }
 
     /// Probes the configured addresses and the members' last known addresses for running nodes.
-    pub(super) async fn present(&self, options: &ClusterOptions) -> Present {
+    pub(super) async fn probe_peers(&self, options: &ClusterOptions) -> RunningPeers {
         let addresses = self.members.addresses(options);
-        mainstem_cluster::present(&self.transport, &addresses, &self.own, FINDING).await
+        mainstem_cluster::probe_peers(&self.transport, &addresses, &self.own_hello, PROBE_TIMEOUT).await
     }
 
     /// Returns the running nodes that are already cluster members, and connects to them.
-    async fn find_others(&self, options: &ClusterOptions) -> BTreeSet<NodeId> {
-        if self.number.is_new || self.number.grows || self.recovers {
+    async fn find_running_members(&self, options: &ClusterOptions) -> BTreeSet<NodeId> {
+        if self.identity.is_new || self.identity.was_standalone || self.is_forced_recovery {
             return BTreeSet::new();
         }
-        let present = self.present(options).await;
-        self.members.see_first(present.nodes);
+        let present = self.probe_peers(options).await;
+        self.members.set_initial_seen(present.nodes);
         present.members
     }
 
     /// Builds the stream service's cluster settings.
-    pub(super) async fn for_streams(
+    pub(super) async fn streams_config(
         &self,
         options: &ClusterOptions,
         front: &Front,
-    ) -> mainstem_streams::Cluster {
-        let others = self.find_others(options).await;
+    ) -> mainstem_streams::ClusterSetup {
+        let others = self.find_running_members(options).await;
         let members = Arc::clone(&self.members);
-        mainstem_streams::Cluster {
+        mainstem_streams::ClusterSetup {
             transport: Arc::clone(&self.transport),
             cluster: options.name.as_str().into(),
             name: front.server_name().into(),
             address: self.address.as_str().into(),
-            is_new: self.number.is_new,
-            recovers: self.recovers,
-            start: mainstem_streams::Start {
-                number: self.number.starts,
-                word: rand::random(),
+            is_new: self.identity.is_new,
+            is_recovering_alone: self.is_forced_recovery,
+            start: mainstem_streams::StartId {
+                number: self.identity.start_count,
+                nonce: rand::random(),
             },
-            others,
+            existing_members: others,
             tags: options.all_tags().map(Box::from).collect(),
             groups_per_node: match options.groups_per_node {
-                0 => front.node.limits.pools.cores().min(MAX_GROUPS),
+                0 => front.node.limits.pools.cores().min(MAX_DEFAULT_GROUPS),
                 groups => groups,
             },
             members_changed: Arc::new(move |recorded| members.set_recorded(recorded)),
@@ -333,12 +338,12 @@ impl Clustered {
 }
 
 /// Timeout for a peer's handshake, while a standalone node checks whether it may start a cluster.
-const GREETING: Duration = Duration::from_secs(1);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout of the probe for running peers at startup.
-const FINDING: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) fn of_number(source: std::io::Error) -> StartError {
+pub(super) fn node_id_error(source: std::io::Error) -> StartError {
     StartError::File {
         what: "the node ID file".to_owned(),
         source,
@@ -346,36 +351,36 @@ pub(super) fn of_number(source: std::io::Error) -> StartError {
 }
 
 /// Removes the rejoin marker once the cluster has added this node again.
-async fn rejoin(folder: PathBuf, streams: Arc<Streams>) {
-    while !streams.is_known() {
-        tokio::time::sleep(AGAIN).await;
+async fn rejoin(dir: PathBuf, streams: Arc<Streams>) {
+    while !streams.is_member() {
+        tokio::time::sleep(RETRY_DELAY).await;
     }
-    match aside::rejoined(&folder) {
+    match quarantine::clear_rejoin_marker(&dir) {
         Ok(()) => tracing::info!("this node rejoined its cluster with a new node ID"),
-        Err(error) => tracing::warn!("{}: {error}", folder.display()),
+        Err(error) => tracing::warn!("{}: {error}", dir.display()),
     }
 }
 
 /// How long startup waits for the links to running peers.
-const LINKING: Duration = Duration::from_millis(500);
-const LINK_LOOK: Duration = Duration::from_millis(5);
+const LINK_TIMEOUT: Duration = Duration::from_millis(500);
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Delay between bootstrap attempts, and between checks whether this node has rejoined.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 async fn discover(mut discovery: Discovery, streams: Option<Arc<Streams>>) {
     if let Some(streams) = &streams
-        && discovery.decide().await == Decision::Begin
+        && discovery.decide().await == Decision::Bootstrap
     {
         tracing::info!("bootstrapping the cluster");
-        while let Err(error) = streams.begin_cluster(discovery.voters()).await {
+        while let Err(error) = streams.bootstrap_cluster(discovery.voters()).await {
             tracing::warn!("cluster bootstrap failed: {error}");
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
     // Release the streams now: their owner stops them, while this task keeps running.
     drop(streams);
-    discovery.keep_looking().await;
+    discovery.track_peers().await;
 }
 
 async fn listen_until(transport: Arc<Transport>, listener: TcpListener, stopped: watch::Receiver<bool>) {
@@ -386,9 +391,14 @@ async fn listen_until(transport: Arc<Transport>, listener: TcpListener, stopped:
 
 /// Finds the running peers early, so that links are up before clients arrive: peers advertise this node to their clients
 /// immediately.
-async fn reach(transport: Arc<Transport>, members: Arc<Members>, addresses: Vec<String>, own: Hello) {
-    let present = mainstem_cluster::present(&transport, &addresses, &own, FINDING).await;
-    members.see_first(present.nodes);
+async fn probe_at_startup(
+    transport: Arc<Transport>,
+    members: Arc<Members>,
+    addresses: Vec<String>,
+    own: Hello,
+) {
+    let present = mainstem_cluster::probe_peers(&transport, &addresses, &own, PROBE_TIMEOUT).await;
+    members.set_initial_seen(present.nodes);
 }
 
 async fn follow_seen(members: Arc<Members>, mut seen: watch::Receiver<BTreeMap<NodeId, String>>) {

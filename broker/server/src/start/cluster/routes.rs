@@ -8,7 +8,7 @@ use mainstem_cluster::{Cluster, PeerSnapshot};
 use mainstem_config::options::ClusterOptions;
 
 /// Returns a function that takes a snapshot of the cluster for monitoring.
-pub(super) fn look(
+pub(super) fn snapshot_source(
     options: &ClusterOptions,
     address: &str,
     live: &Arc<Cluster>,
@@ -43,10 +43,10 @@ fn route(rid: u64, peer: PeerSnapshot, configured: &[String]) -> RouteSnapshot {
         ip,
         port,
         is_up: peer.is_up,
-        start: peer.since,
-        last_activity: peer.heard,
+        start: peer.opened_at,
+        last_activity: peer.last_response_at,
         rtt: (peer.rtt_us > 0).then(|| Duration::from_micros(peer.rtt_us)),
-        pending_bytes: traffic.pending_bytes + peer.unanswered_bytes as u64,
+        pending_bytes: traffic.pending_bytes + peer.unacked_bytes as u64,
         traffic: Traffic {
             in_messages: traffic.in_msgs,
             in_bytes: traffic.in_bytes,
@@ -54,7 +54,7 @@ fn route(rid: u64, peer: PeerSnapshot, configured: &[String]) -> RouteSnapshot {
             out_bytes: traffic.out_bytes,
         },
         dropped: traffic.dropped_msgs,
-        subscriptions: traffic.wanted,
+        subscriptions: traffic.interest_entries,
     }
 }
 

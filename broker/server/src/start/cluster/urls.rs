@@ -7,11 +7,11 @@ use mainstem_cluster::ClientUrls;
 
 /// Returns each listener's `host:port`: the advertised address, or else the bound one. A wildcard listener has one per
 /// interface, and with `no_advertise` there are none.
-pub(super) fn of_clients(front: &Front) -> ClientUrls {
+pub(super) fn client_urls(front: &Front) -> ClientUrls {
     if front.config.load().no_advertise {
         return ClientUrls::default();
     }
-    let of = |websocket| {
+    let listener_urls = |websocket| {
         let info = front.info(websocket);
         urls(&info.host, info.port, own_addresses)
     };
@@ -20,9 +20,9 @@ pub(super) fn of_clients(front: &Front) -> ClientUrls {
         tcp: if front.config.load().is_port_off {
             Vec::new()
         } else {
-            of(false)
+            listener_urls(false)
         },
-        websocket: websocket.map(|_| of(true)).unwrap_or_default(),
+        websocket: websocket.map(|_| listener_urls(true)).unwrap_or_default(),
     }
 }
 
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_interfaces_are_listed_but_loopback() {
+    fn wildcard_hosts_expand_to_reachable_interfaces() {
         let own = || {
             let v4 = ["127.0.0.1", "192.0.2.2", "169.254.0.1"];
             let all = v4.iter().chain(&["::1", "fd00::2", "fe80::1"]);

@@ -8,41 +8,43 @@ use std::time::Duration;
 use mainstem_config::options::{ClusterOptions, Options};
 use mainstem_storage::{Storage, StorageError};
 
-use super::{aside, remembered};
+use super::{peer_file, quarantine};
 use crate::exit::Exit;
 use crate::logging::LogHandle;
 use crate::start::StartError;
-use crate::start::streams::{Live, Shown};
+use crate::start::streams::{CurrentStreams, StreamHandles};
 
 /// Interval between checks for damage.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Whether the node has known or configured peers, from which it can restore lost data. A node without peers keeps its damaged
 /// data, and serves what is still readable.
 pub(in crate::start) fn has_peers(options: &Options) -> bool {
     let cluster = &options.cluster;
-    let is_named = || cluster.peers.len() > 1 || cluster.peers.iter().any(|peer| is_other(cluster, peer));
-    cluster.listen.is_some() && (remembered::has_any(&crate::start::streams::folder(options)) || is_named())
+    let has_configured_peers =
+        || cluster.peers.len() > 1 || cluster.peers.iter().any(|peer| is_other_node(cluster, peer));
+    cluster.listen.is_some()
+        && (peer_file::has_any(&crate::start::streams::store_dir(options)) || has_configured_peers())
 }
 
 /// Whether `peer` certainly refers to another node. With a wildcard listener, any host name with the same port may be this node.
-fn is_other(cluster: &ClusterOptions, peer: &str) -> bool {
+fn is_other_node(cluster: &ClusterOptions, peer: &str) -> bool {
     let own = [&cluster.listen, &cluster.advertise];
     let is_own = |own: &String| {
         let (host, port) = own.rsplit_once(':').unwrap_or((own, ""));
         let host = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        let is_anywhere = host.is_ok_and(|ip| ip.is_unspecified());
-        own == peer || (is_anywhere && peer.rsplit_once(':').is_some_and(|(_, theirs)| theirs == port))
+        let is_wildcard = host.is_ok_and(|ip| ip.is_unspecified());
+        own == peer || (is_wildcard && peer.rsplit_once(':').is_some_and(|(_, theirs)| theirs == port))
     };
     !own.into_iter().flatten().any(is_own)
 }
 
 /// Returns the damage that made the store read-only, if any. A full disk is not damage.
-pub(in crate::start) fn of(store: &Storage) -> Option<StorageError> {
-    store.read_only().filter(is_one)
+pub(in crate::start) fn of_store(store: &Storage) -> Option<StorageError> {
+    store.read_only().filter(is_damage)
 }
 
-pub(in crate::start) fn is_one(error: &StorageError) -> bool {
+pub(in crate::start) fn is_damage(error: &StorageError) -> bool {
     matches!(
         error,
         StorageError::Damaged { .. } | StorageError::Truncated { .. }
@@ -51,57 +53,65 @@ pub(in crate::start) fn is_one(error: &StorageError) -> bool {
 
 /// Resolves when the process must restart: the store rejects writes until it is reopened, or a cluster node with peers finds its
 /// data damaged or rolled back. Peers are checked each time, since they may have joined after startup.
-pub(in crate::start) async fn met(shown: &Shown, options: &Options, is_clustered: bool) -> StartError {
+pub(in crate::start) async fn wait_for_restart_cause(
+    current_streams: &CurrentStreams,
+    options: &Options,
+    is_clustered: bool,
+) -> StartError {
     loop {
         // Hold no handles between checks, because a reload may stop or replace the streams.
-        if let Some(found) = shown.now().and_then(|live| found(&live, options, is_clustered)) {
-            return found;
+        if let Some(error) = current_streams
+            .get()
+            .and_then(|handles| restart_cause(&handles, options, is_clustered))
+        {
+            return error;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn found(live: &Live, options: &Options, is_clustered: bool) -> Option<StartError> {
-    if let Some(why) = live.store.held() {
-        return Some(StartError::Held(why.to_owned()));
+fn restart_cause(handles: &StreamHandles, options: &Options, is_clustered: bool) -> Option<StartError> {
+    if let Some(reason) = handles.store.reopen_reason() {
+        return Some(StartError::MustReopen(reason.to_owned()));
     }
     let rolled_back = "data directory is stale: it was rolled back";
-    let met = of(&live.store).map(|damage| damage.to_string());
-    let met = met.or_else(|| {
-        live.streams
+    let cause = of_store(&handles.store).map(|damage| damage.to_string());
+    let cause = cause.or_else(|| {
+        handles
+            .streams
             .controller()
             .is_rolled_back()
             .then(|| rolled_back.to_owned())
     });
-    let what = met.filter(|_| is_clustered && has_peers(options))?;
-    let folder = crate::start::streams::folder(options);
-    Some(StartError::Damaged { what, folder })
+    let what = cause.filter(|_| is_clustered && has_peers(options))?;
+    let dir = crate::start::streams::store_dir(options);
+    Some(StartError::Damaged { what, directory: dir })
 }
 
 /// Quarantines a cluster node's damaged data directory, and restarts the process without it.
-pub(in crate::start) fn begin_anew(what: &str, folder: &Path, log: &LogHandle) -> ExitCode {
-    tracing::error!("{} is damaged: {what}", folder.display());
-    let error = match aside::set_aside(folder) {
-        Ok(aside) => {
+pub(in crate::start) fn quarantine_and_restart(what: &str, dir: &Path, log: &LogHandle) -> ExitCode {
+    tracing::error!("{} is damaged: {what}", dir.display());
+    let error = match quarantine::quarantine_dir(dir) {
+        Ok(quarantined) => {
             tracing::error!(
                 "damaged data directory quarantined as {}: nothing was deleted; this node will restart with \
                  a new node ID and resynchronize from its peers",
-                aside.display()
+                quarantined.display()
             );
             log.flush();
-            aside::begin_anew()
+            quarantine::restart_process()
         }
         Err(error) => error,
     };
-    crate::fatal!("{}: {error}", folder.display());
+    crate::fatal!("{}: {error}", dir.display());
     Exit::IoError.into()
 }
 
 /// Restarts the process with the same data directory, which is intact: RocksDB only rejects writes until it is reopened.
-pub(in crate::start) fn open_again(why: &str, log: &LogHandle) -> ExitCode {
-    tracing::warn!("restarting the broker to reopen its store: {why}");
+pub(in crate::start) fn restart_to_reopen(reason: &str, log: &LogHandle) -> ExitCode {
+    tracing::warn!("restarting the broker to reopen its store: {reason}");
     log.flush();
-    let error = aside::begin_anew();
+    let error = quarantine::restart_process();
     crate::fatal!("cannot restart: {error}");
     Exit::IoError.into()
 }
@@ -112,9 +122,9 @@ mod tests {
 
     #[test]
     fn a_node_has_peers_if_it_names_or_knows_others() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let options = |listen: &str, peers: &[&str]| Options {
-            data_dir: folder.path().to_owned(),
+            data_dir: dir.path().to_owned(),
             cluster: ClusterOptions {
                 listen: Some(listen.to_owned()),
                 peers: peers.iter().map(|peer| (*peer).to_owned()).collect(),
@@ -135,9 +145,9 @@ mod tests {
             assert_eq!(has_peers(&options(listen, peers)), expected, "{listen} {peers:?}");
         }
         let alone = options("10.0.0.1:1", &[]);
-        let folder = crate::start::streams::folder(&alone);
-        std::fs::create_dir_all(&folder).unwrap();
-        remembered::write(&folder, &[(2, "n2:1".to_owned())].into()).unwrap();
+        let dir = crate::start::streams::store_dir(&alone);
+        std::fs::create_dir_all(&dir).unwrap();
+        peer_file::write(&dir, &[(2, "n2:1".to_owned())].into()).unwrap();
         assert!(has_peers(&alone));
     }
 }

@@ -1,7 +1,7 @@
 //! The node's own files in the data directory, and recovery when the directory is damaged.
 
-pub(super) mod aside;
 pub(super) mod damage;
 pub(super) mod identity;
+pub mod peer_file;
+pub(super) mod quarantine;
 pub mod recover;
-pub mod remembered;

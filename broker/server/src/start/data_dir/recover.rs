@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use super::remembered;
+use super::peer_file;
 
 const FILE: &str = "recover";
 
@@ -12,22 +12,22 @@ const FILE: &str = "recover";
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn order(folder: &Path) -> io::Result<()> {
-    File::create(folder.join(FILE))?.sync_all()?;
+pub fn request(dir: &Path) -> io::Result<()> {
+    File::create(dir.join(FILE))?.sync_all()?;
     // Forget the peers: none is left from which this node could restore lost data.
-    remembered::forget(folder)
+    peer_file::remove(dir)
 }
 
 /// Whether a forced recovery has been requested.
-pub(in crate::start) fn is_ordered(folder: &Path) -> bool {
-    folder.join(FILE).exists()
+pub(in crate::start) fn is_requested(dir: &Path) -> bool {
+    dir.join(FILE).exists()
 }
 
 /// Removes the marker after the recovery.
 ///
 /// # Errors
 /// The file cannot be removed, so the next start would repeat the recovery.
-pub(in crate::start) fn done(folder: &Path) -> io::Result<()> {
-    fs::remove_file(folder.join(FILE))?;
-    File::open(folder)?.sync_all()
+pub(in crate::start) fn complete(dir: &Path) -> io::Result<()> {
+    fs::remove_file(dir.join(FILE))?;
+    File::open(dir)?.sync_all()
 }

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use self::readiness::Readiness;
-use super::fronts::Others;
+use super::fronts::Frontends;
 use super::{StartError, announce, streams};
 
 /// Returns the monitoring port's TLS configuration; `None` for plain HTTP.
@@ -35,8 +35,8 @@ pub(super) fn tls(options: &Options) -> Result<Option<Arc<ServerConfig>>, TlsErr
 pub(super) async fn start(
     options: &Options,
     tls: Option<watch::Receiver<Arc<ServerConfig>>>,
-    (front, others, bridges): (&Arc<Front>, &Others, &Arc<Bridges>),
-    (streams, readiness): (&streams::Shown, &Arc<Readiness>),
+    (front, frontends, bridges): (&Arc<Front>, &Frontends, &Arc<Bridges>),
+    (streams, readiness): (&streams::CurrentStreams, &Arc<Readiness>),
     mut stopping: watch::Receiver<bool>,
     runtime: &Handle,
 ) -> Result<mainstem_monitoring::Serving, StartError> {
@@ -51,7 +51,7 @@ pub(super) async fn start(
     }));
     front_nats::monitor::register(&mut registry, &source);
     front_jetstream::register(&mut registry, &front.jetstream_context);
-    others.register(&mut registry, front);
+    frontends.register(&mut registry, front);
     mainstem_bridge::register(&mut registry, bridges);
     registry.metrics(Arc::new(streams.clone()));
     registry.health("JETSTREAM", streams.health());

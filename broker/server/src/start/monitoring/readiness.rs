@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// A runtime that has not started a task for this long is stuck, not busy.
-const STUCK: Duration = Duration::from_secs(60);
+const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The broker's lifecycle stage. Once ready, it stays ready until shutdown: a lost quorum affects all nodes, and taking them out
 /// of service would leave clients with none.
@@ -32,16 +32,16 @@ impl Readiness {
     /// Marks the start of serving. The node becomes ready once its replicas have caught up.
     pub(in crate::start) fn serve(self: &Arc<Self>, streams: Option<Arc<Streams>>) {
         let Some(streams) = streams else {
-            return self.pass(Stage::Starting, Stage::Ready);
+            return self.advance(Stage::Starting, Stage::Ready);
         };
-        self.pass(Stage::Starting, Stage::CatchingUp);
+        self.advance(Stage::Starting, Stage::CatchingUp);
         let readiness = Arc::clone(self);
         tokio::spawn(async move {
             let mut stage = readiness.0.subscribe();
             tokio::select! {
-                () = streams.until_current() => {
+                () = streams.wait_until_caught_up() => {
                     tracing::info!("this node has caught up with all writes acknowledged before it started");
-                    readiness.pass(Stage::CatchingUp, Stage::Ready);
+                    readiness.advance(Stage::CatchingUp, Stage::Ready);
                 }
                 // Cannot fail, because this task holds the sender.
                 _ = stage.wait_for(|stage| *stage == Stage::Leaving) => {}
@@ -54,7 +54,7 @@ impl Readiness {
         self.0.send_replace(Stage::Leaving);
     }
 
-    fn pass(&self, from: Stage, to: Stage) {
+    fn advance(&self, from: Stage, to: Stage) {
         self.0.send_if_modified(|stage| {
             let is_due = *stage == from;
             if is_due {
@@ -64,7 +64,7 @@ impl Readiness {
         });
     }
 
-    fn look(&self) -> Result<(), Unhealthy> {
+    fn check(&self) -> Result<(), Unhealthy> {
         match *self.0.borrow() {
             Stage::Starting => Err(Unhealthy::unavailable("not accepting clients yet")),
             Stage::CatchingUp => Err(Unhealthy::unavailable(
@@ -77,17 +77,17 @@ impl Readiness {
 }
 
 /// Checks that a runtime makes progress, without blocking on it: each check inspects the task that an earlier check spawned.
-struct Progress {
+struct RuntimeProbe {
     runtime: Handle,
     ping: Mutex<Option<(JoinHandle<()>, Instant)>>,
 }
 
-impl Progress {
+impl RuntimeProbe {
     fn check(&self, now: Instant) -> Result<(), Unhealthy> {
         let mut ping = self.ping.lock();
         ping.take_if(|(task, _)| task.is_finished());
         let (_, since) = ping.get_or_insert_with(|| (self.runtime.spawn(async {}), now));
-        match now - *since < STUCK {
+        match now - *since < STUCK_TIMEOUT {
             true => Ok(()),
             false => Err(Unhealthy::unavailable("the service threads are not responding")),
         }
@@ -100,12 +100,12 @@ pub(in crate::start) fn register(registry: &mut Registry, readiness: &Arc<Readin
     registry.route(
         "/readyz",
         handler(move |_| {
-            let found = readiness.look();
-            async move { found.map(|()| Reply::well()) }
+            let result = readiness.check();
+            async move { result.map(|()| Reply::healthy()) }
         }),
     );
     let node = Arc::clone(node);
-    let services = Progress {
+    let services = RuntimeProbe {
         runtime: Handle::current(),
         ping: Mutex::default(),
     };
@@ -116,8 +116,8 @@ pub(in crate::start) fn register(registry: &mut Registry, readiness: &Arc<Readin
             let progress = services.check(Instant::now());
             async move {
                 // A stuck worker blocks this call, so the probe fails by timing out.
-                node.ask_all(|_| ()).await;
-                progress.map(|()| Reply::well())
+                node.query_workers(|_| ()).await;
+                progress.map(|()| Reply::healthy())
             }
         }),
     );
@@ -128,11 +128,13 @@ mod tests {
     use super::*;
 
     fn status(readiness: &Readiness) -> u16 {
-        readiness.look().map_or_else(|found| found.status_code, |()| 200)
+        readiness
+            .check()
+            .map_or_else(|result| result.status_code, |()| 200)
     }
 
     #[tokio::test]
-    async fn a_broker_without_streams_is_ready_once_it_serves_and_until_it_leaves() {
+    async fn without_streams_ready_from_serving_until_shutdown() {
         let readiness = Arc::new(Readiness::default());
         assert_eq!(status(&readiness), 503);
         readiness.serve(None);
@@ -144,24 +146,24 @@ mod tests {
     #[test]
     fn a_busy_runtime_is_alive_and_a_stuck_one_is_not() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let progress = Progress {
+        let progress = RuntimeProbe {
             runtime: runtime.handle().clone(),
             ping: Mutex::default(),
         };
         let start = Instant::now();
-        assert!(progress.check(start).is_ok() && progress.check(start + STUCK / 2).is_ok());
-        assert!(progress.check(start + STUCK).is_err());
+        assert!(progress.check(start).is_ok() && progress.check(start + STUCK_TIMEOUT / 2).is_ok());
+        assert!(progress.check(start + STUCK_TIMEOUT).is_err());
         runtime.block_on(runtime.spawn(async {})).unwrap();
-        assert!(progress.check(start + STUCK).is_ok());
+        assert!(progress.check(start + STUCK_TIMEOUT).is_ok());
     }
 
     #[test]
-    fn one_that_leaves_does_not_come_back() {
+    fn a_leaving_node_never_becomes_ready() {
         let readiness = Readiness::default();
-        readiness.pass(Stage::Starting, Stage::CatchingUp);
+        readiness.advance(Stage::Starting, Stage::CatchingUp);
         assert_eq!(status(&readiness), 503);
         readiness.leave();
-        readiness.pass(Stage::CatchingUp, Stage::Ready);
+        readiness.advance(Stage::CatchingUp, Stage::Ready);
         assert_eq!(status(&readiness), 503);
     }
 }

@@ -2,24 +2,24 @@
 
 use mainstem_monitoring::BoxFuture;
 use mainstem_monitoring::metrics::{Family, Histogram, MetricSource};
-use mainstem_storage::metrics::{Counts, Snapshot};
+use mainstem_storage::metrics::{HistogramSnapshot, Snapshot};
 use mainstem_streams::Streams;
 
-use crate::start::streams::{Live, Shown};
+use crate::start::streams::{CurrentStreams, StreamHandles};
 
-impl MetricSource for Shown {
+impl MetricSource for CurrentStreams {
     fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
         Box::pin(async {
-            let Some(Live {
+            let Some(StreamHandles {
                 store,
                 streams,
                 router,
-            }) = self.now()
+            }) = self.get()
             else {
                 return Vec::new();
             };
-            let mut families = of_store(&store.metrics(), store.read_only().is_some());
-            families.extend(of_groups(&streams));
+            let mut families = store_metrics(&store.metrics(), store.read_only().is_some());
+            families.extend(group_metrics(&streams));
             let failures = Family::counter(
                 "mainstem_routing_failures_total",
                 "Routed copies of messages that a destination did not store, by reason.",
@@ -35,13 +35,13 @@ impl MetricSource for Shown {
                 undeliverable.add(&[("source", source), ("outcome", outcome)], count);
             }
             families.push(undeliverable);
-            families.extend(of_replication(&streams));
+            families.extend(replication_metrics(&streams));
             families
         })
     }
 }
 
-fn of_replication(streams: &Streams) -> [Family; 3] {
+fn replication_metrics(streams: &Streams) -> [Family; 3] {
     let report = streams.replication();
     [
         Family::gauge(
@@ -62,12 +62,12 @@ fn of_replication(streams: &Streams) -> [Family; 3] {
     ]
 }
 
-fn of_groups(streams: &Streams) -> Vec<Family> {
+fn group_metrics(streams: &Streams) -> Vec<Family> {
     let mut lag = Family::gauge(
         "mainstem_raft_apply_lag_entries",
         "Raft entries committed but not yet applied, by group.",
     );
-    let mut behind = Family::gauge(
+    let mut commit_lag = Family::gauge(
         "mainstem_raft_commit_lag_entries",
         "Raft entries appended but not yet committed, by group.",
     );
@@ -89,14 +89,14 @@ fn of_groups(streams: &Streams) -> Vec<Family> {
         let number = group.id.to_string();
         let labels = [("group", number.as_str())];
         lag.add(&labels, group.committed.saturating_sub(group.applied));
-        behind.add(&labels, group.last_index.saturating_sub(group.committed));
+        commit_lag.add(&labels, group.last_index.saturating_sub(group.committed));
         stalled.add(&labels, u64::from(group.is_stalled));
         last.add(&labels, group.last_index);
         without_leader += u64::from(group.leader.is_none());
-        if group.leads {
+        if group.is_leader {
             led += 1;
-            let lacks = group.members.iter().filter_map(|member| member.lag).max();
-            replicas.add(&labels, lacks.unwrap_or(0));
+            let max_lag = group.members.iter().filter_map(|member| member.lag).max();
+            replicas.add(&labels, max_lag.unwrap_or(0));
         }
     }
     let led = Family::gauge("mainstem_raft_groups_led", "Raft groups that this node leads.").with(&[], led);
@@ -105,10 +105,10 @@ fn of_groups(streams: &Streams) -> Vec<Family> {
         "Raft groups with a local replica and no known leader.",
     )
     .with(&[], without_leader);
-    vec![lag, behind, last, replicas, led, without, stalled]
+    vec![lag, commit_lag, last, replicas, led, without, stalled]
 }
 
-fn of_store(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
+fn store_metrics(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
     let gauge =
         |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
     let counter =
@@ -131,12 +131,12 @@ fn of_store(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
     }
     let amplification = written.total() as f64 / store.appended_bytes.max(1) as f64;
     let mut reads = Family::counter("mainstem_log_reads_total", "Log entries read, by source.");
-    for (place, count) in [
+    for (source, count) in [
         ("tail", store.tail_hits),
         ("cache", store.cache_hits),
         ("disk", store.disk_reads),
     ] {
-        reads.add(&[("from", place)], count);
+        reads.add(&[("from", source)], count);
     }
     vec![
         Family::histogram(
@@ -199,14 +199,14 @@ fn of_store(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
 
 /// Converts to a histogram with one bucket for each power of two whose exponent is in `exponents`. `scale` converts values to
 /// the metric's unit.
-fn histogram(counts: &Counts, scale: f64, shown: std::ops::Range<usize>) -> Histogram {
-    let mut below = 0;
-    let mut buckets = Vec::with_capacity(shown.len());
+fn histogram(counts: &HistogramSnapshot, scale: f64, exponents: std::ops::Range<usize>) -> Histogram {
+    let mut cumulative = 0;
+    let mut buckets = Vec::with_capacity(exponents.len());
     for (power, count) in counts.buckets.iter().enumerate() {
-        below += count;
-        if shown.contains(&power) {
+        cumulative += count;
+        if exponents.contains(&power) {
             // This bucket's values are below the power of two, so it is a valid inclusive upper bound.
-            buckets.push(((1_u64 << power) as f64 * scale, below));
+            buckets.push(((1_u64 << power) as f64 * scale, cumulative));
         }
     }
     Histogram {
@@ -221,13 +221,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_count_all_below_them() {
+    fn buckets_are_cumulative() {
         let counts = mainstem_storage::metrics::Histogram::default();
         for value in [1, 5, 6, 700] {
             counts.record(value);
         }
-        let shown = histogram(&counts.read(), 1.0, 2..5);
-        assert_eq!(shown.buckets, [(4.0, 1), (8.0, 3), (16.0, 3)]);
-        assert_eq!((shown.count, shown.sum), (4, 712.0));
+        let converted = histogram(&counts.read(), 1.0, 2..5);
+        assert_eq!(converted.buckets, [(4.0, 1), (8.0, 3), (16.0, 3)]);
+        assert_eq!((converted.count, converted.sum), (4, 712.0));
     }
 }

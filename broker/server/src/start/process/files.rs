@@ -28,13 +28,13 @@ impl Files {
 
 /// The bound addresses of all listeners.
 pub(in crate::start) struct Listening {
-    pub(in crate::start) front: front_nats::Listening,
-    pub(in crate::start) mqtt: ports::Listening,
-    pub(in crate::start) stomp: ports::Listening,
-    pub(in crate::start) amqp: ports::Listening,
-    pub(in crate::start) kafka: ports::Listening,
-    pub(in crate::start) kafka_external: ports::Listening,
-    pub(in crate::start) http: [ports::Listening; front_http_common::Api::ALL.len()],
+    pub(in crate::start) front: front_nats::ListenAddrs,
+    pub(in crate::start) mqtt: ports::ListenAddrs,
+    pub(in crate::start) stomp: ports::ListenAddrs,
+    pub(in crate::start) amqp: ports::ListenAddrs,
+    pub(in crate::start) kafka: ports::ListenAddrs,
+    pub(in crate::start) kafka_external: ports::ListenAddrs,
+    pub(in crate::start) http: [ports::ListenAddrs; front_http_common::Api::ALL.len()],
     pub(in crate::start) monitoring: Option<SocketAddr>,
     pub(in crate::start) cluster: Option<SocketAddr>,
 }
@@ -159,10 +159,10 @@ pub(in crate::start) fn write(options: &Options, listening: &Listening) -> Resul
         })?;
         files.0.push(path.clone());
     }
-    if let Some(folder) = &options.ports_file_dir {
-        let path = folder.join(format!("nats-server_{pid}.ports"));
+    if let Some(dir) = &options.ports_file_dir {
+        let path = dir.join(format!("nats-server_{pid}.ports"));
         let json = serde_json::to_vec_pretty(&Ports::new(options, listening)).unwrap_or_default();
-        match put(&path, &json) {
+        match write_atomically(&path, &json) {
             Ok(()) => files.0.push(path),
             Err(error) => tracing::error!("Error writing ports file ({}): {error}", path.display()),
         }
@@ -183,7 +183,7 @@ fn urls(scheme: &str, addr: Option<SocketAddr>) -> Vec<String> {
 }
 
 /// Writes to a temporary file and renames it, so that readers never see a partial file.
-fn put(path: &Path, bytes: &[u8]) -> io::Result<()> {
+fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     std::fs::write(&temporary, bytes)?;
@@ -199,15 +199,15 @@ mod tests {
 
     fn listening() -> Listening {
         Listening {
-            front: front_nats::Listening {
+            front: front_nats::ListenAddrs {
                 client: "127.0.0.1:4222".parse().ok(),
-                ..ports::Listening::default()
+                ..ports::ListenAddrs::default()
             },
-            mqtt: ports::Listening::default(),
-            stomp: ports::Listening::default(),
-            amqp: ports::Listening::default(),
-            kafka: ports::Listening::default(),
-            kafka_external: ports::Listening::default(),
+            mqtt: ports::ListenAddrs::default(),
+            stomp: ports::ListenAddrs::default(),
+            amqp: ports::ListenAddrs::default(),
+            kafka: ports::ListenAddrs::default(),
+            kafka_external: ports::ListenAddrs::default(),
             http: Default::default(),
             monitoring: "0.0.0.0:8222".parse().ok(),
             cluster: "[::]:6222".parse().ok(),
@@ -230,24 +230,24 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_folder_costs_the_ports_file_alone() {
-        let folder = tempfile::tempdir().unwrap();
+    fn a_missing_directory_is_fatal_only_for_the_pid_file() {
+        let dir = tempfile::tempdir().unwrap();
         let options = Options {
-            ports_file_dir: Some(folder.path().join("gone")),
+            ports_file_dir: Some(dir.path().join("gone")),
             ..Options::default()
         };
         assert!(write(&options, &listening()).unwrap().0.is_empty());
         let options = Options {
-            pid_file: Some(folder.path().join("gone/pid")),
+            pid_file: Some(dir.path().join("gone/pid")),
             ..Options::default()
         };
         assert!(write(&options, &listening()).is_err());
     }
 
     #[test]
-    fn a_pid_file_is_written_where_it_is() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("pid");
+    fn the_pid_file_is_overwritten_in_place() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("pid");
         std::fs::write(&path, "a longer one of before").unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
         let before = std::fs::metadata(&path).unwrap().ino();

@@ -19,9 +19,9 @@ fn limit(mounted: &Path, groups: &str) -> Option<u64> {
         let (controllers, path) = (parts.next()?, parts.next()?);
         let path = Path::new(path.trim_start_matches('/'));
         match controllers {
-            "" => least(mounted, path, &["memory.max", "memory.high"]),
+            "" => lowest_limit(mounted, path, &["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|name| name == "memory") => {
-                least(&mounted.join("memory"), path, &["memory.limit_in_bytes"])
+                lowest_limit(&mounted.join("memory"), path, &["memory.limit_in_bytes"])
             }
             _ => None,
         }
@@ -30,10 +30,10 @@ fn limit(mounted: &Path, groups: &str) -> Option<u64> {
 }
 
 /// Returns the lowest limit in `files` of `group` and its ancestors. A non-numeric value (`max`) means no limit.
-fn least(root: &Path, group: &Path, files: &[&str]) -> Option<u64> {
+fn lowest_limit(root: &Path, group: &Path, files: &[&str]) -> Option<u64> {
     let read = |file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
-    let folders = group.ancestors().map(|above| root.join(above));
-    let limits = folders.flat_map(|folder| files.iter().filter_map(move |file| read(folder.join(file))));
+    let dirs = group.ancestors().map(|ancestor| root.join(ancestor));
+    let limits = dirs.flat_map(|dir| files.iter().filter_map(move |file| read(dir.join(file))));
     limits.min()
 }
 
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_limit_of_all_groups_above_counts() {
+    fn the_lowest_limit_of_all_ancestor_cgroups_applies() {
         let root = tempfile::tempdir().unwrap();
         let put = |path: &str, text: &str| {
             let file = root.path().join(path);

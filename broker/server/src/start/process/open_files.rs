@@ -8,23 +8,23 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Semaphore;
 
 /// Descriptors reserved for peers, monitoring, the log and the runtimes. With a low limit, one eighth of it is reserved instead.
-const OF_OTHERS: usize = 256;
+const RESERVED_FILES: usize = 256;
 /// Minimum limit on inbound peer connections: enough for two nodes to reconnect before their old connections have closed.
-const LEAST_OF_NODES: usize = 20;
+const MIN_PEER_CONNECTIONS: usize = 20;
 /// One in this many client descriptors is reserved for transient connections: those in a handshake, or being refused at the
 /// connection limit.
-const PASSING: usize = 16;
+const TRANSIENT_DIVISOR: usize = 16;
 /// No warning is logged if the connection limit is at least this high.
-const MANY: usize = 65_536;
+const WARN_BELOW_CONNECTIONS: usize = 65_536;
 
 /// The process's budget of file descriptors.
 pub(in crate::start) struct OpenFiles {
     /// The process's open file limit.
-    all: usize,
+    limit_files: usize,
     /// The share for client connections, including transient ones.
-    of_clients: usize,
+    client_files: usize,
     /// One permit per client connection, shared by all listeners.
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl OpenFiles {
@@ -40,52 +40,52 @@ impl OpenFiles {
             // The limit is unchanged.
             Err(_) => limit.current,
         };
-        let all = current.and_then(|files| usize::try_from(files).ok());
-        Self::share(all.unwrap_or(usize::MAX), options.streams.enabled)
+        let limit_files = current.and_then(|files| usize::try_from(files).ok());
+        Self::partition(limit_files.unwrap_or(usize::MAX), options.streams.enabled)
     }
 
-    fn share(all: usize, stores: bool) -> Self {
-        let of_store = match stores {
-            true => usize::try_from(mainstem_storage::open_files(all as u64)).unwrap_or(usize::MAX),
+    fn partition(limit_files: usize, has_store: bool) -> Self {
+        let store_files = match has_store {
+            true => usize::try_from(mainstem_storage::open_files(limit_files as u64)).unwrap_or(usize::MAX),
             false => 0,
         };
-        let kept = of_store.saturating_add(OF_OTHERS.min(all / 8));
-        let of_clients = (all - kept.min(all / 2)).min(Semaphore::MAX_PERMITS);
+        let reserved = store_files.saturating_add(RESERVED_FILES.min(limit_files / 8));
+        let client_files = (limit_files - reserved.min(limit_files / 2)).min(Semaphore::MAX_PERMITS);
         Self {
-            all,
-            of_clients,
-            places: Arc::new(Semaphore::new(of_clients)),
+            limit_files,
+            client_files,
+            permits: Arc::new(Semaphore::new(client_files)),
         }
     }
 
     /// Returns the connection permits that all listeners share.
-    pub(in crate::start) fn places(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.places)
+    pub(in crate::start) fn permits(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.permits)
     }
 
     /// Returns the limit on inbound connections from peers.
-    pub(in crate::start) fn of_nodes(&self) -> usize {
-        (self.all / 8).clamp(LEAST_OF_NODES, OF_OTHERS)
+    pub(in crate::start) fn max_peer_connections(&self) -> usize {
+        (self.limit_files / 8).clamp(MIN_PEER_CONNECTIONS, RESERVED_FILES)
     }
 
     /// Lowers `max_connections` to the number of available descriptors.
-    pub(in crate::start) fn bound(&self, nats: &mut NatsConfig) {
-        let most = (self.of_clients - self.of_clients / PASSING).max(1);
+    pub(in crate::start) fn cap_connections(&self, nats: &mut NatsConfig) {
+        let available = (self.client_files - self.client_files / TRANSIENT_DIVISOR).max(1);
         let wanted = match nats.max_connections {
             0 => usize::MAX,
             connections => connections,
         };
-        if most >= wanted {
+        if available >= wanted {
             return;
         }
-        nats.max_connections = most;
-        if most < wanted.min(MANY) {
+        nats.max_connections = available;
+        if available < wanted.min(WARN_BELOW_CONNECTIONS) {
             tracing::warn!(
-                "client connections limited to {most}: the open file limit is {}, of which {} are reserved \
+                "client connections limited to {available}: the open file limit is {}, of which {} are reserved \
                  for storage and cluster connections; raise the hard limit (ulimit -Hn, systemd \
                  LimitNOFILE=, docker --ulimit) to allow more",
-                self.all,
-                self.all - self.of_clients
+                self.limit_files,
+                self.limit_files - self.client_files
             );
         }
     }
@@ -95,25 +95,25 @@ impl OpenFiles {
 mod tests {
     use super::*;
 
-    fn clients(all: usize, stores: bool, configured: usize) -> usize {
+    fn clients(limit_files: usize, has_store: bool, configured: usize) -> usize {
         let mut nats = NatsConfig {
             max_connections: configured,
             ..NatsConfig::default()
         };
-        OpenFiles::share(all, stores).bound(&mut nats);
+        OpenFiles::partition(limit_files, has_store).cap_connections(&mut nats);
         nats.max_connections
     }
 
     #[test]
-    fn all_listeners_share_the_places() {
-        let files = OpenFiles::share(1024, true);
-        let places = files.places().available_permits();
-        let _taken = files.places().try_acquire_owned();
-        assert_eq!(files.places().available_permits(), places - 1);
+    fn all_listeners_share_the_permits() {
+        let files = OpenFiles::partition(1024, true);
+        let permits = files.permits().available_permits();
+        let _taken = files.permits().try_acquire_owned();
+        assert_eq!(files.permits().available_permits(), permits - 1);
     }
 
     #[test]
-    fn clients_get_what_the_store_and_nodes_leave() {
+    fn client_limit_excludes_reserved_descriptors() {
         assert_eq!(clients(1 << 20, true, 65_536), 65_536);
         // Minus 1,575 for the store, 256 reserved, and one in 16 of the rest.
         assert_eq!(clients(65_536, true, 65_536), 59_724);

@@ -47,7 +47,7 @@ impl Signals {
     }
 
     /// Waits for the next SIGINT or SIGTERM.
-    pub(in crate::start) async fn another_stop(&mut self) {
+    pub(in crate::start) async fn next_stop(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}

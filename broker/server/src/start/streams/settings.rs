@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use front_jetstream::{API_LEVEL, Enabled, JetStreamConfig, RequestLimits};
+use front_jetstream::{API_LEVEL, EnabledAccounts, JetStreamConfig, RequestLimits};
 use mainstem_config::options::{AccountStreams, Options, StreamsOptions};
 use mainstem_streams::AccountLimits;
 
@@ -12,41 +12,41 @@ use crate::start::StartError;
 use crate::start::process::memory;
 
 /// Storage limits for all streams together.
-pub(super) struct Bounds {
+pub(super) struct StorageLimits {
     pub(super) memory_bytes: u64,
     pub(super) store_bytes: u64,
 }
 
-impl Bounds {
+impl StorageLimits {
     /// Returns the configured limits. The defaults are 75% of memory, and the store's current size plus 75% of the free disk
     /// space.
-    pub(super) fn of(options: &StreamsOptions, folder: &Path) -> Result<Self, StartError> {
-        fs::create_dir_all(folder).map_err(|source| StartError::File {
-            what: format!("cannot create {}", folder.display()),
+    pub(super) fn resolve(options: &StreamsOptions, dir: &Path) -> Result<Self, StartError> {
+        fs::create_dir_all(dir).map_err(|source| StartError::File {
+            what: format!("cannot create {}", dir.display()),
             source,
         })?;
-        let part = |bytes: u64| bytes / 4 * 3;
+        let three_quarters = |bytes: u64| bytes / 4 * 3;
         let store_bytes = match options.max_store_bytes {
             Some(bytes) => bytes,
             // Existing data counts in full, so that a store started on a full disk can continue once space is freed.
-            None => used_bytes(folder) + part(free_bytes(folder)),
+            None => used_bytes(dir) + three_quarters(free_bytes(dir)),
         };
         Ok(Self {
             memory_bytes: options
                 .max_memory_bytes
-                .unwrap_or_else(|| part(memory::available())),
+                .unwrap_or_else(|| three_quarters(memory::available())),
             store_bytes,
         })
     }
 }
 
-fn free_bytes(folder: &Path) -> u64 {
-    rustix::fs::statvfs(folder).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+fn free_bytes(dir: &Path) -> u64 {
+    rustix::fs::statvfs(dir).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Returns the total size of all files under `dir`, ignoring unreadable entries.
-fn used_bytes(folder: &Path) -> u64 {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn used_bytes(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries
         .map(|entry| match entry.metadata() {
             Ok(meta) if meta.is_dir() => used_bytes(&entry.path()),
@@ -56,7 +56,7 @@ fn used_bytes(folder: &Path) -> u64 {
         .sum()
 }
 
-pub(super) fn service_options(options: &StreamsOptions, bounds: &Bounds) -> mainstem_streams::Options {
+pub(super) fn service_options(options: &StreamsOptions, bounds: &StorageLimits) -> mainstem_streams::Options {
     let limits = request_limits(options);
     mainstem_streams::Options {
         max_ack_pending: limits.max_ack_pending,
@@ -125,19 +125,19 @@ pub(super) fn signed(bytes: Option<u64>) -> i64 {
     bytes.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
-pub(super) fn front_config(options: &Options, folder: &Path, bounds: &Bounds) -> JetStreamConfig {
+pub(super) fn front_config(options: &Options, dir: &Path, bounds: &StorageLimits) -> JetStreamConfig {
     JetStreamConfig {
         domain: options.streams.domain.as_deref().map(Into::into),
         strict: options.streams.strict,
         accounts: enabled(&options.streams),
-        store_dir: folder.to_owned(),
+        store_dir: dir.to_owned(),
         max_memory_bytes: bounds.memory_bytes,
         max_store_bytes: bounds.store_bytes,
         limits: request_limits(&options.streams),
     }
 }
 
-pub(super) fn enabled(options: &StreamsOptions) -> Enabled {
+pub(super) fn enabled(options: &StreamsOptions) -> EnabledAccounts {
     let named = |enabled: bool| {
         let accounts = options
             .accounts
@@ -146,42 +146,42 @@ pub(super) fn enabled(options: &StreamsOptions) -> Enabled {
         accounts.map(|account| account.name.clone()).collect()
     };
     match options.others_enabled {
-        true => Enabled::Except(named(false)),
-        false => Enabled::Only(named(true)),
+        true => EnabledAccounts::Except(named(false)),
+        false => EnabledAccounts::Only(named(true)),
     }
 }
 
 /// Logs nats-server's JetStream banner, which client test suites parse.
-pub(super) fn announce(options: &StreamsOptions, folder: &Path, bounds: &Bounds) {
-    let folder = fs::canonicalize(folder).unwrap_or_else(|_: io::Error| folder.to_owned());
+pub(super) fn announce(options: &StreamsOptions, dir: &Path, bounds: &StorageLimits) {
+    let dir = fs::canonicalize(dir).unwrap_or_else(|_: io::Error| dir.to_owned());
     tracing::info!("---------------- JETSTREAM ----------------");
     tracing::info!("  Strict:          {}", options.strict);
-    tracing::info!("  Max Memory:      {}", friendly(bounds.memory_bytes));
-    tracing::info!("  Max Storage:     {}", friendly(bounds.store_bytes));
-    tracing::info!("  Store Directory: \"{}\"", folder.display());
+    tracing::info!("  Max Memory:      {}", format_bytes(bounds.memory_bytes));
+    tracing::info!("  Max Storage:     {}", format_bytes(bounds.store_bytes));
+    tracing::info!("  Store Directory: \"{}\"", dir.display());
     if let Some(domain) = &options.domain {
         tracing::info!("  Domain:          {domain}");
     }
     tracing::info!("  API Level:       {API_LEVEL}");
     tracing::info!("-------------------------------------------");
-    if has_streams_of_nats_server(&folder) {
+    if has_streams_of_nats_server(&dir) {
         tracing::warn!(
             "{} contains streams stored by nats-server: they are ignored and left unchanged",
-            folder.display()
+            dir.display()
         );
     }
 }
 
 /// Whether `dir` holds nats-server's streams, which it stores in `<account>/streams`.
-fn has_streams_of_nats_server(folder: &Path) -> bool {
-    let accounts = fs::read_dir(folder).into_iter().flatten().flatten();
+fn has_streams_of_nats_server(dir: &Path) -> bool {
+    let accounts = fs::read_dir(dir).into_iter().flatten().flatten();
     accounts
         .into_iter()
         .any(|account| account.path().join("streams").is_dir())
 }
 
 /// Formats a size as nats-server does, in powers of 1,024: `5.78 GB`.
-pub(super) fn friendly(bytes: u64) -> String {
+pub(super) fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["KB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 1024 {
         return format!("{bytes} B");
@@ -196,17 +196,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_store_of_nats_server_is_recognised() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("log")).unwrap();
-        assert!(!has_streams_of_nats_server(folder.path()));
-        fs::create_dir_all(folder.path().join("$G/streams/ORDERS")).unwrap();
-        assert!(has_streams_of_nats_server(folder.path()));
-        assert!(!has_streams_of_nats_server(&folder.path().join("none")));
+    fn nats_server_store_is_detected() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("log")).unwrap();
+        assert!(!has_streams_of_nats_server(dir.path()));
+        fs::create_dir_all(dir.path().join("$G/streams/ORDERS")).unwrap();
+        assert!(has_streams_of_nats_server(dir.path()));
+        assert!(!has_streams_of_nats_server(&dir.path().join("none")));
     }
 
     #[test]
-    fn bytes_read_as_nats_server_prints_them() {
+    fn sizes_are_formatted_like_nats_server() {
         for (bytes, text) in [
             (0, "0 B"),
             (1023, "1023 B"),
@@ -214,12 +214,12 @@ mod tests {
             (6_206_236_876, "5.78 GB"),
             (u64::MAX, "16.00 EB"),
         ] {
-            assert_eq!(friendly(bytes), text);
+            assert_eq!(format_bytes(bytes), text);
         }
     }
 
     #[test]
-    fn accounts_have_streams_as_the_options_say() {
+    fn options_select_the_accounts_with_streams() {
         let account = |name: &str, enabled| AccountStreams {
             name: name.to_owned(),
             enabled,

@@ -12,27 +12,27 @@ use foldhash::{HashMap, HashSet};
 
 use crate::exchange::{Binding, Exchange, PREDECLARED, is_reserved, number_of, seq_of};
 use crate::owners::Owners;
-use crate::row::{self, BindingRow, Id, Place, Row, To};
+use crate::row::{self, BindingId, BindingRow, BindingTarget, Row, RowRef};
 use crate::view::Change;
 
 /// The indexes needed to validate and apply changes. Messages are routed by a separate [`View`](crate::view::View).
 #[derive(Debug)]
 pub(crate) struct Catalog {
     numbers: HashMap<Arc<str>, u64>,
-    exchanges: BTreeMap<u64, Known>,
+    exchanges: BTreeMap<u64, ExchangeEntry>,
     /// The encoded row of each binding.
-    bindings: BTreeMap<Place, Arc<[u8]>>,
-    seqs: HashMap<Id, u64>,
-    by_target: BTreeSet<(Target, Place)>,
+    bindings: BTreeMap<RowRef, Arc<[u8]>>,
+    seqs: HashMap<BindingId, u64>,
+    by_target: BTreeSet<(Target, RowRef)>,
     /// Owners of bindings, and of exchanges that have an alternate.
-    owners: BTreeMap<Place, Owners>,
-    suspended: BTreeSet<Place>,
+    owners: BTreeMap<RowRef, Owners>,
+    suspended: BTreeSet<RowRef>,
     /// The last applied sequence.
     pub(crate) last_seq: u64,
 }
 
 #[derive(Debug)]
-pub(crate) struct Known {
+pub(crate) struct ExchangeEntry {
     pub(crate) number: u64,
     pub(crate) name: Arc<str>,
     pub(crate) exchange: Arc<Exchange>,
@@ -60,12 +60,12 @@ impl Catalog {
         catalog
     }
 
-    pub(crate) fn exchange(&self, name: &str) -> Option<&Known> {
+    pub(crate) fn exchange(&self, name: &str) -> Option<&ExchangeEntry> {
         self.exchanges.get(self.numbers.get(name)?)
     }
 
     /// Iterates in declaration order.
-    pub(crate) fn exchanges(&self) -> impl Iterator<Item = &Known> {
+    pub(crate) fn exchanges(&self) -> impl Iterator<Item = &ExchangeEntry> {
         self.exchanges.values()
     }
 
@@ -78,45 +78,46 @@ impl Catalog {
     }
 
     /// Finds a binding by its encoded row.
-    pub(crate) fn find(&self, source: u64, row: &[u8]) -> Option<Place> {
+    pub(crate) fn find(&self, source: u64, row: &[u8]) -> Option<RowRef> {
         let seq = *self.seqs.get(&row::binding_id(row))?;
-        Some(Place { source, seq })
+        Some(RowRef { source, seq })
     }
 
-    pub(crate) fn bindings_to(&self, target: Target) -> impl Iterator<Item = Place> {
-        let first = (target, Place { source: 0, seq: 0 });
+    pub(crate) fn bindings_to(&self, target: Target) -> impl Iterator<Item = RowRef> {
+        let first = (target, RowRef { source: 0, seq: 0 });
         let all = self.by_target.range(first..);
         all.take_while(move |(other, _)| *other == target)
-            .map(|(_, place)| *place)
+            .map(|(_, row_ref)| *row_ref)
     }
 
     /// Whether another bound queue has the same name hash.
-    pub(crate) fn has_clash(&self, queue: &str) -> bool {
-        let place = self.bindings_to(To::Queue(queue).target()).next();
-        let row = place.and_then(|place| self.bindings.get(&place));
-        let known = row.and_then(|row| row::binding(row));
-        known.is_some_and(|known| known.to != To::Queue(queue))
+    pub(crate) fn has_hash_collision(&self, queue: &str) -> bool {
+        let row_ref = self.bindings_to(BindingTarget::Queue(queue).target()).next();
+        let row = row_ref.and_then(|row_ref| self.bindings.get(&row_ref));
+        let entry = row.and_then(|row| row::binding(row));
+        entry.is_some_and(|entry| entry.to != BindingTarget::Queue(queue))
     }
 
     /// Returns up to `limit` bindings after `after`, each with its row reference.
-    pub(crate) fn page(&self, after: Option<Place>, most: usize) -> Vec<(Place, Binding)> {
-        let from = after.map_or(Place { source: 0, seq: 0 }, |place| Place {
-            seq: place.seq + 1,
-            ..place
+    pub(crate) fn page(&self, after: Option<RowRef>, limit: usize) -> Vec<(RowRef, Binding)> {
+        let from = after.map_or(RowRef { source: 0, seq: 0 }, |row_ref| RowRef {
+            seq: row_ref.seq + 1,
+            ..row_ref
         });
-        let listed = |(place, row): (&Place, &Arc<[u8]>)| Some((*place, self.describe(&row::binding(row)?)?));
+        let listed =
+            |(row_ref, row): (&RowRef, &Arc<[u8]>)| Some((*row_ref, self.describe(&row::binding(row)?)?));
         self.bindings
             .range(from..)
             .filter_map(listed)
-            .take(most)
+            .take(limit)
             .collect()
     }
 
     fn describe(&self, binding: &BindingRow<'_>) -> Option<Binding> {
-        let name = |number| self.exchanges.get(&number).map(|known| &known.name);
+        let name = |number| self.exchanges.get(&number).map(|entry| &entry.name);
         let (destination, leads_to_exchange) = match binding.to {
-            To::Queue(name) => (name.into(), false),
-            To::Exchange(number) => ((**name(number)?).into(), true),
+            BindingTarget::Queue(name) => (name.into(), false),
+            BindingTarget::Exchange(number) => ((**name(number)?).into(), true),
         };
         Some(Binding {
             source: Arc::clone(name(binding.source)?),
@@ -128,22 +129,23 @@ impl Catalog {
     }
 
     /// Extends the rows to remove with the auto-delete exchanges that would lose their last binding, transitively.
-    pub(crate) fn with_what_follows(&self, rows: Vec<Place>) -> Vec<Place> {
-        let mut seen: HashSet<Place> = rows.iter().copied().collect();
+    pub(crate) fn with_auto_deletes(&self, rows: Vec<RowRef>) -> Vec<RowRef> {
+        let mut seen: HashSet<RowRef> = rows.iter().copied().collect();
         let mut lost: HashMap<u64, usize> = HashMap::default();
         let (mut waiting, mut all) = (rows.clone(), rows);
-        while let Some(place) = waiting.pop() {
-            if let Some(number) = place.exchange() {
-                let lead_there = self.bindings_to(Target::Exchange(number));
-                waiting.extend(lead_there.filter(|binding| seen.insert(*binding)));
+        while let Some(row_ref) = waiting.pop() {
+            if let Some(number) = row_ref.exchange() {
+                let incoming = self.bindings_to(Target::Exchange(number));
+                waiting.extend(incoming.filter(|binding| seen.insert(*binding)));
                 continue;
             }
-            let lost = lost.entry(place.source).or_default();
+            let lost = lost.entry(row_ref.source).or_default();
             *lost += 1;
-            let source = self.exchanges.get(&place.source);
-            let goes = source.is_some_and(|known| known.exchange.auto_delete && known.bindings == *lost);
-            let exchange = seq_of(place.source).map(Place::of_exchange);
-            if let Some(exchange) = exchange.filter(|exchange| goes && seen.insert(*exchange)) {
+            let source = self.exchanges.get(&row_ref.source);
+            let is_auto_deleted =
+                source.is_some_and(|entry| entry.exchange.auto_delete && entry.bindings == *lost);
+            let exchange = seq_of(row_ref.source).map(RowRef::of_exchange);
+            if let Some(exchange) = exchange.filter(|exchange| is_auto_deleted && seen.insert(*exchange)) {
                 all.push(exchange);
                 waiting.push(exchange);
             }
@@ -153,43 +155,43 @@ impl Catalog {
 
     /// Applies the next row. Returns the rows that are now obsolete, except for the bindings of deleted exchanges, which are
     /// purged by subject.
-    pub(crate) fn apply(&mut self, seq: u64, bytes: &[u8], changes: &mut Vec<Change>) -> Vec<Place> {
+    pub(crate) fn apply(&mut self, seq: u64, bytes: &[u8], changes: &mut Vec<Change>) -> Vec<RowRef> {
         self.last_seq = seq;
         match Row::decode(bytes) {
             // Only an external writer could store a reserved name.
-            Some(Row::Exchange(name, _)) if is_reserved(name) => vec![Place::of_exchange(seq)],
+            Some(Row::Exchange(name, _)) if is_reserved(name) => vec![RowRef::of_exchange(seq)],
             Some(Row::Exchange(name, exchange)) => {
                 // The exchange already exists only if an external writer stored this row.
-                let before = self.exchange(name).map(|known| known.number);
-                let dead = before.map(|number| self.remove_exchange(number, changes));
+                let before = self.exchange(name).map(|entry| entry.number);
+                let obsolete = before.map(|number| self.remove_exchange(number, changes));
                 changes.push(self.add_exchange(number_of(seq), name, exchange));
-                dead.unwrap_or_default()
+                obsolete.unwrap_or_default()
             }
             Some(Row::Binding(binding)) => {
-                let place = Place {
+                let row_ref = RowRef {
                     source: binding.source,
                     seq,
                 };
-                match self.add_binding(place, &binding, bytes, changes) {
+                match self.add_binding(row_ref, &binding, bytes, changes) {
                     Some(()) => Vec::new(),
-                    None => vec![place],
+                    None => vec![row_ref],
                 }
             }
             Some(Row::AlternateOwners(source)) if self.exchanges.contains_key(&source) => Vec::new(),
-            Some(Row::AlternateOwners(source)) => vec![Place { source, seq }],
+            Some(Row::AlternateOwners(source)) => vec![RowRef { source, seq }],
             Some(Row::Removal(places)) => {
-                let mut dead = Vec::new();
-                for place in places {
-                    dead.push(place);
-                    match place.exchange() {
-                        Some(number) => dead.extend(self.remove_exchange(number, changes)),
+                let mut obsolete = Vec::new();
+                for row_ref in places {
+                    obsolete.push(row_ref);
+                    match row_ref.exchange() {
+                        Some(number) => obsolete.extend(self.remove_exchange(number, changes)),
                         None => {
-                            let unbound = self.remove_binding(place, changes);
+                            let unbound = self.remove_binding(row_ref, changes);
                             changes.extend(unbound);
                         }
                     }
                 }
-                dead
+                obsolete
             }
             None => {
                 tracing::warn!(seq, "ignoring an unreadable exchange or binding record");
@@ -201,13 +203,13 @@ impl Catalog {
     fn add_exchange(&mut self, number: u64, name: &str, exchange: Exchange) -> Change {
         let (name, exchange): (Arc<str>, _) = (name.into(), Arc::new(exchange));
         self.numbers.insert(Arc::clone(&name), number);
-        let known = Known {
+        let entry = ExchangeEntry {
             number,
             name: Arc::clone(&name),
             exchange: Arc::clone(&exchange),
             bindings: 0,
         };
-        self.exchanges.insert(number, known);
+        self.exchanges.insert(number, entry);
         Change::Declare {
             name,
             number,
@@ -218,7 +220,7 @@ impl Catalog {
     /// Returns `None` if the source or destination exchange was deleted.
     fn add_binding(
         &mut self,
-        place: Place,
+        row_ref: RowRef,
         binding: &BindingRow<'_>,
         row: &[u8],
         changes: &mut Vec<Change>,
@@ -226,49 +228,49 @@ impl Catalog {
         let (id, target) = (row::binding_id(row), binding.to.target());
         if let Some(seq) = self.seqs.get(&id) {
             // The row is rewritten when its owners change.
-            let before = Place { seq: *seq, ..place };
+            let before = RowRef { seq: *seq, ..row_ref };
             let unbound = self.remove_binding(before, changes);
             changes.extend(unbound);
         }
-        let leads_somewhere = match target {
+        let target_exists = match target {
             Target::Exchange(number) => self.exchanges.contains_key(&number),
             Target::Queue(_) => true,
         };
-        let source = self.exchanges.get_mut(&place.source)?;
-        if !leads_somewhere {
+        let source = self.exchanges.get_mut(&row_ref.source)?;
+        if !target_exists {
             return None;
         }
         source.bindings += 1;
         let exchange = Arc::clone(&source.name);
-        if let To::Queue(name) = binding.to
+        if let BindingTarget::Queue(name) = binding.to
             && self.bindings_to(target).next().is_none()
         {
-            changes.push(Change::Name {
+            changes.push(Change::AddQueue {
                 number: row::queue_number(name),
                 queue: name.into(),
             });
         }
         let row: Arc<[u8]> = row.into();
-        self.seqs.insert(id, place.seq);
-        self.by_target.insert((target, place));
-        self.bindings.insert(place, Arc::clone(&row));
+        self.seqs.insert(id, row_ref.seq);
+        self.by_target.insert((target, row_ref));
+        self.bindings.insert(row_ref, Arc::clone(&row));
         changes.push(Change::Bind { exchange, row });
         Some(())
     }
 
     /// Removes a binding, and returns the change to apply to the view, if any.
-    fn remove_binding(&mut self, place: Place, changes: &mut Vec<Change>) -> Option<Change> {
-        let row = self.bindings.remove(&place)?;
-        let was_suspended = self.forget_owners(place);
+    fn remove_binding(&mut self, row_ref: RowRef, changes: &mut Vec<Change>) -> Option<Change> {
+        let row = self.bindings.remove(&row_ref)?;
+        let was_suspended = self.forget_owners(row_ref);
         self.seqs.remove(&row::binding_id(&row));
         let target = row::binding(&row)?.to.target();
-        self.by_target.remove(&(target, place));
+        self.by_target.remove(&(target, row_ref));
         if let Target::Queue(number) = target
             && self.bindings_to(target).next().is_none()
         {
-            changes.push(Change::Forget { number });
+            changes.push(Change::RemoveQueue { number });
         }
-        let source = self.exchanges.get_mut(&place.source)?;
+        let source = self.exchanges.get_mut(&row_ref.source)?;
         source.bindings -= 1;
         (!was_suspended).then(|| Change::Unbind {
             exchange: Arc::clone(&source.name),
@@ -277,29 +279,29 @@ impl Catalog {
     }
 
     /// Removes an exchange and all bindings from or to it. Returns the bindings to it.
-    fn remove_exchange(&mut self, number: u64, changes: &mut Vec<Change>) -> Vec<Place> {
-        let lead_there: Vec<Place> = self.bindings_to(Target::Exchange(number)).collect();
-        for place in &lead_there {
-            let unbound = self.remove_binding(*place, changes);
+    fn remove_exchange(&mut self, number: u64, changes: &mut Vec<Change>) -> Vec<RowRef> {
+        let incoming: Vec<RowRef> = self.bindings_to(Target::Exchange(number)).collect();
+        for row_ref in &incoming {
+            let unbound = self.remove_binding(*row_ref, changes);
             changes.extend(unbound);
         }
-        let place = |seq| Place { source: number, seq };
-        let own: Vec<Place> = self
+        let row_ref = |seq| RowRef { source: number, seq };
+        let outgoing: Vec<RowRef> = self
             .bindings
-            .range(place(0)..=place(u64::MAX))
-            .map(|(place, _)| *place)
+            .range(row_ref(0)..=row_ref(u64::MAX))
+            .map(|(row_ref, _)| *row_ref)
             .collect();
-        for place in own {
+        for row_ref in outgoing {
             // No `Unbind` is needed: the view drops them with the exchange.
-            self.remove_binding(place, changes);
+            self.remove_binding(row_ref, changes);
         }
         if let Some(seq) = seq_of(number) {
-            self.forget_owners(Place::of_exchange(seq));
+            self.forget_owners(RowRef::of_exchange(seq));
         }
-        if let Some(known) = self.exchanges.remove(&number) {
-            self.numbers.remove(&known.name);
-            changes.push(Change::Delete(known.name));
+        if let Some(entry) = self.exchanges.remove(&number) {
+            self.numbers.remove(&entry.name);
+            changes.push(Change::Delete(entry.name));
         }
-        lead_there
+        incoming
     }
 }

@@ -7,43 +7,43 @@ use std::sync::Arc;
 use super::Catalog;
 use crate::exchange::{Destination, seq_of};
 use crate::owners::{Authorizer, Link, Owners};
-use crate::row::{self, Place, Row, To};
+use crate::row::{self, BindingTarget, Row, RowRef};
 use crate::view::Change;
 
 /// Links that are checked without yielding.
-const PAGE: usize = 1_024;
+const PAGE_LINKS: usize = 1_024;
 
 impl Catalog {
     /// Records the owners of the row that was just applied. Returns the link that must be checked.
-    pub(crate) fn set_owners(&mut self, seq: u64, row: &[u8], owners: Option<Owners>) -> Option<Place> {
-        let place = match Row::decode(row)? {
-            Row::Exchange(..) => Place::of_exchange(seq),
-            Row::AlternateOwners(number) => Place::of_exchange(seq_of(number)?),
-            Row::Binding(binding) if owners.is_some() => Place {
+    pub(crate) fn set_owners(&mut self, seq: u64, row: &[u8], owners: Option<Owners>) -> Option<RowRef> {
+        let row_ref = match Row::decode(row)? {
+            Row::Exchange(..) => RowRef::of_exchange(seq),
+            Row::AlternateOwners(number) => RowRef::of_exchange(seq_of(number)?),
+            Row::Binding(binding) if owners.is_some() => RowRef {
                 source: binding.source,
                 seq,
             },
             Row::Binding(_) | Row::Removal(_) => return None,
         };
-        self.link(place)?;
+        self.link(row_ref)?;
         match owners {
-            Some(owners) => self.owners.insert(place, owners),
-            None => self.owners.remove(&place),
+            Some(owners) => self.owners.insert(row_ref, owners),
+            None => self.owners.remove(&row_ref),
         };
-        Some(place)
+        Some(row_ref)
     }
 
     /// As [`Owners::joined_by`].
-    pub(crate) fn joined_by(&self, place: Place, user: Option<&str>) -> Option<Owners> {
-        self.owners.get(&place)?.joined_by(user)
+    pub(crate) fn joined_by(&self, row_ref: RowRef, user: Option<&str>) -> Option<Owners> {
+        self.owners.get(&row_ref)?.joined_by(user)
     }
 
     /// The next page of links that have owners.
-    pub(crate) fn owned(&self, after: Bound<Place>) -> Vec<Place> {
+    pub(crate) fn owned(&self, after: Bound<RowRef>) -> Vec<RowRef> {
         self.owners
             .range((after, Bound::Unbounded))
-            .map(|(place, _)| *place)
-            .take(PAGE)
+            .map(|(row_ref, _)| *row_ref)
+            .take(PAGE_LINKS)
             .collect()
     }
 
@@ -54,13 +54,13 @@ impl Catalog {
     /// Suspends or resumes a link, if its state is out of date.
     pub(crate) fn authorize(
         &mut self,
-        place: Place,
+        row_ref: RowRef,
         account: &str,
         authorizer: &dyn Authorizer,
     ) -> Option<Change> {
-        let (link, owners) = (self.link(place)?, self.owners.get(&place));
+        let (link, owners) = (self.link(row_ref)?, self.owners.get(&row_ref));
         let is_suspended = owners.is_some_and(|owners| !authorizer.permits(account, owners, link));
-        if is_suspended == self.suspended.contains(&place) {
+        if is_suspended == self.suspended.contains(&row_ref) {
             return None;
         }
         owners
@@ -69,10 +69,10 @@ impl Catalog {
             .log_change(account, &link, is_suspended);
         let exchange: Arc<str> = link.source.into();
         match is_suspended {
-            true => self.suspended.insert(place),
-            false => self.suspended.remove(&place),
+            true => self.suspended.insert(row_ref),
+            false => self.suspended.remove(&row_ref),
         };
-        Some(match self.bindings.get(&place).cloned() {
+        Some(match self.bindings.get(&row_ref).cloned() {
             Some(row) if is_suspended => Change::Unbind { exchange, row },
             Some(row) => Change::Bind { exchange, row },
             None => Change::Alternate {
@@ -83,27 +83,27 @@ impl Catalog {
     }
 
     /// Forgets a removed link. Returns whether it was suspended.
-    pub(super) fn forget_owners(&mut self, place: Place) -> bool {
-        self.owners.remove(&place);
-        self.suspended.remove(&place)
+    pub(super) fn forget_owners(&mut self, row_ref: RowRef) -> bool {
+        self.owners.remove(&row_ref);
+        self.suspended.remove(&row_ref)
     }
 
-    fn link(&self, place: Place) -> Option<Link<'_>> {
-        if let Some(number) = place.exchange() {
-            let known = self.exchanges.get(&number)?;
+    fn link(&self, row_ref: RowRef) -> Option<Link<'_>> {
+        if let Some(number) = row_ref.exchange() {
+            let entry = self.exchanges.get(&number)?;
             return Some(Link {
-                source: &known.name,
-                destination: Destination::Exchange(known.exchange.alternate()?),
+                source: &entry.name,
+                destination: Destination::Exchange(entry.exchange.alternate()?),
                 key: None,
             });
         }
-        let binding = row::binding(self.bindings.get(&place)?)?;
+        let binding = row::binding(self.bindings.get(&row_ref)?)?;
         let destination = match binding.to {
-            To::Queue(name) => Destination::Queue(name),
-            To::Exchange(number) => Destination::Exchange(&self.exchanges.get(&number)?.name),
+            BindingTarget::Queue(name) => Destination::Queue(name),
+            BindingTarget::Exchange(number) => Destination::Exchange(&self.exchanges.get(&number)?.name),
         };
         Some(Link {
-            source: &self.exchanges.get(&place.source)?.name,
+            source: &self.exchanges.get(&row_ref.source)?.name,
             destination,
             key: Some(binding.key),
         })

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use wire_amqp::{Properties, Table};
 
 use super::*;
-use crate::row::{bindings_of, subject};
+use crate::row::{binding_subject_prefix, subject};
 use crate::view::View;
 
 /// A model of the stream, with one message per subject.
@@ -28,11 +28,11 @@ impl Stream {
     }
 
     /// Removes obsolete rows, as the leader's sweeper does.
-    fn sweep(&mut self, dead: &[Place]) {
-        for place in dead {
-            self.rows.remove(&place.seq);
-            if let Some(exchange) = place.exchange() {
-                let bindings = bindings_of(exchange);
+    fn sweep(&mut self, rows: &[RowRef]) {
+        for row_ref in rows {
+            self.rows.remove(&row_ref.seq);
+            if let Some(exchange) = row_ref.exchange() {
+                let bindings = binding_subject_prefix(exchange);
                 self.rows
                     .retain(|_, (subject, _)| !subject.starts_with(&bindings));
             }
@@ -48,7 +48,7 @@ impl Stream {
 struct Follower {
     catalog: Catalog,
     view: View,
-    waste: Vec<(u64, Vec<Place>)>,
+    obsolete: Vec<(u64, Vec<RowRef>)>,
 }
 
 impl Follower {
@@ -57,7 +57,7 @@ impl Follower {
         let mut follower = Self {
             catalog: Catalog::new(&mut changes),
             view: View::default(),
-            waste: Vec::new(),
+            obsolete: Vec::new(),
         };
         changes.iter().for_each(|change| follower.view.apply(change));
         follower
@@ -66,16 +66,16 @@ impl Follower {
     fn follow(&mut self, stream: &Stream) {
         for (seq, (_, row)) in stream.rows.range(self.catalog.last_seq + 1..) {
             let mut changes = Vec::new();
-            let dead = self.catalog.apply(*seq, row, &mut changes);
-            self.waste.push((*seq, dead));
+            let rows = self.catalog.apply(*seq, row, &mut changes);
+            self.obsolete.push((*seq, rows));
             changes.iter().for_each(|change| self.view.apply(change));
         }
-        self.waste.retain(|(_, dead)| !dead.is_empty());
+        self.obsolete.retain(|(_, rows)| !rows.is_empty());
         self.catalog.last_seq = stream.last_seq;
     }
 
     /// The observable state, as a comparable string.
-    fn knows(&self) -> String {
+    fn observable_state(&self) -> String {
         let exchanges: Vec<_> = self.catalog.exchanges().collect();
         let bindings = self.catalog.page(None, usize::MAX);
         let routes = NAMES
@@ -90,7 +90,7 @@ impl Follower {
             properties: &Properties::default(),
         };
         let mut queues = Vec::new();
-        let is_there = self
+        let exists = self
             .view
             .route(
                 exchange,
@@ -99,7 +99,7 @@ impl Follower {
                 |_| None,
             )
             .is_some();
-        is_there.then_some(queues)
+        exists.then_some(queues)
     }
 }
 
@@ -152,9 +152,9 @@ fn action() -> impl Strategy<Value = Action> {
 
 /// The row for an action, or `None` for a no-op. `is_late`: the catalog has not seen the latest row.
 fn decide(catalog: &Catalog, action: &Action, is_late: bool) -> Option<Vec<u8>> {
-    let remove = |places: Vec<Place>| {
-        let all = catalog.with_what_follows(places.clone());
-        let is_refused = places.is_empty() || (is_late && all.len() > places.len());
+    let remove = |row_refs: Vec<RowRef>| {
+        let all = catalog.with_auto_deletes(row_refs.clone());
+        let is_refused = row_refs.is_empty() || (is_late && all.len() > row_refs.len());
         (!is_refused).then(|| Row::Removal(all).encode())
     };
     match *action {
@@ -168,14 +168,14 @@ fn decide(catalog: &Catalog, action: &Action, is_late: bool) -> Option<Vec<u8>> 
         }
         Action::Delete { name } => {
             let number = catalog.exchange(NAMES[name])?.number;
-            remove(vec![Place::of_exchange(seq_of(number)?)])
+            remove(vec![RowRef::of_exchange(seq_of(number)?)])
         }
         Action::Bind { source, to, key } => {
             let binding = BindingRow {
                 source: catalog.exchange(NAMES[source])?.number,
                 to: match QUEUES.get(to) {
-                    Some(queue) => To::Queue(queue),
-                    None => To::Exchange(catalog.exchange(NAMES[to - QUEUES.len()])?.number),
+                    Some(queue) => BindingTarget::Queue(queue),
+                    None => BindingTarget::Exchange(catalog.exchange(NAMES[to - QUEUES.len()])?.number),
                 },
                 key: KEYS[key].as_bytes(),
                 arguments: b"",
@@ -188,7 +188,7 @@ fn decide(catalog: &Catalog, action: &Action, is_late: bool) -> Option<Vec<u8>> 
             remove((!all.is_empty()).then(|| at.get(&all).0).into_iter().collect())
         }
         Action::ForgetQueue { queue } => {
-            let target = To::Queue(QUEUES[queue]).target();
+            let target = BindingTarget::Queue(QUEUES[queue]).target();
             remove(catalog.bindings_to(target).collect())
         }
         Action::Sweep { .. } | Action::Join => None,
@@ -204,12 +204,12 @@ proptest! {
             let is_late = followers[0].catalog.last_seq < stream.last_seq;
             match action {
                 Action::Sweep { up_to, is_done } => {
-                    let waste = &mut followers[0].waste;
-                    let dead: Vec<Place> = waste.iter().flat_map(|(_, dead)| dead.clone()).collect();
-                    let some = if *is_done { dead.len() } else { up_to.index(dead.len() + 1) };
-                    stream.sweep(&dead[..some]);
+                    let obsolete = &mut followers[0].obsolete;
+                    let rows: Vec<RowRef> = obsolete.iter().flat_map(|(_, rows)| rows.clone()).collect();
+                    let some = if *is_done { rows.len() } else { up_to.index(rows.len() + 1) };
+                    stream.sweep(&rows[..some]);
                     if *is_done {
-                        waste.drain(..).for_each(|(said, _)| drop(stream.rows.remove(&said)));
+                        obsolete.drain(..).for_each(|(seq, _)| drop(stream.rows.remove(&seq)));
                     }
                 }
                 Action::Join => followers.push(Follower::new()),
@@ -223,20 +223,20 @@ proptest! {
             // At most one row is written without knowledge of its predecessor.
             if *is_followed || is_late {
                 followers.iter_mut().for_each(|follower| follower.follow(&stream));
-                let knows = followers[0].knows();
+                let knows = followers[0].observable_state();
                 for follower in &followers[1..] {
-                    prop_assert_eq!(&follower.knows(), &knows);
+                    prop_assert_eq!(&follower.observable_state(), &knows);
                 }
             }
         }
         followers[0].follow(&stream);
         let mut late = Follower::new();
         late.follow(&stream);
-        prop_assert_eq!(late.knows(), followers[0].knows());
+        prop_assert_eq!(late.observable_state(), followers[0].observable_state());
         // After a full sweep, no obsolete rows remain.
-        for (said, dead) in &late.waste {
-            stream.sweep(dead);
-            stream.rows.remove(said);
+        for (seq, rows) in &late.obsolete {
+            stream.sweep(rows);
+            stream.rows.remove(seq);
         }
         let known = late.catalog.exchange_count() + late.catalog.binding_count();
         prop_assert_eq!(stream.rows.len(), known - PREDECLARED.len());

@@ -24,11 +24,11 @@ impl Direct {
         let Some(targets) = self.keys.get_mut(key) else {
             return false;
         };
-        let was_there = targets.remove(target);
+        let existed = targets.remove(target);
         if targets.is_empty() {
             self.keys.remove(key);
         }
-        was_there
+        existed
     }
 
     pub(crate) fn find(&self, key: &[u8], found: &mut Vec<Target>) {

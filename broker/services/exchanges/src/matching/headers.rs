@@ -21,7 +21,7 @@ pub(crate) struct Headers {
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Rule {
-    wants_all: bool,
+    match_all: bool,
     conditions: Box<[Condition]>,
 }
 
@@ -33,7 +33,7 @@ impl Headers {
             return Ok(());
         }
         let rule = Arc::new(rule);
-        for condition in self.places(&rule) {
+        for condition in self.index_conditions(&rule) {
             self.by_condition.entry(condition).or_default().push(rule.clone());
         }
         self.rules.insert(rule, Targets::One(target));
@@ -41,8 +41,8 @@ impl Headers {
     }
 
     /// The conditions under which to index a new rule.
-    fn places(&self, rule: &Rule) -> Vec<Condition> {
-        if !rule.wants_all {
+    fn index_conditions(&self, rule: &Rule) -> Vec<Condition> {
+        if !rule.match_all {
             return rule.conditions.to_vec();
         }
         let others = |condition: &&Condition| self.by_condition.get(*condition).map_or(0, Vec::len);
@@ -57,14 +57,14 @@ impl Headers {
         let Some(targets) = self.rules.get_mut(&rule) else {
             return false;
         };
-        let was_there = targets.remove(target);
+        let existed = targets.remove(target);
         if targets.is_empty() {
             self.rules.remove(&rule);
             for condition in rule.conditions.iter().chain([&Condition::default()]) {
                 self.unlist(condition, &rule);
             }
         }
-        was_there
+        existed
     }
 
     fn unlist(&mut self, condition: &Condition, rule: &Rule) {
@@ -90,7 +90,7 @@ impl Headers {
         let is_fulfilled = |condition: &Condition| fulfilled.binary_search(condition).is_ok();
         for condition in &fulfilled {
             for rule in self.by_condition.get(condition).into_iter().flatten() {
-                if !rule.wants_all || rule.conditions.iter().all(is_fulfilled) {
+                if !rule.match_all || rule.conditions.iter().all(is_fulfilled) {
                     self.rules[rule].copy_to(found);
                 }
             }
@@ -100,20 +100,20 @@ impl Headers {
 
 impl Rule {
     pub(crate) fn new(arguments: &Table<'_>) -> Result<Self, BindingError> {
-        let (wants_all, with_x) = match arguments.get("x-match") {
+        let (match_all, with_x) = match arguments.get("x-match") {
             None | Some(Value::Text(b"all")) => (true, false),
             Some(Value::Text(b"any")) => (false, false),
             Some(Value::Text(b"all-with-x")) => (true, true),
             Some(Value::Text(b"any-with-x")) => (false, true),
             _ => return Err(BindingError::Match),
         };
-        let counts = |name: &[u8]| name != b"x-match" && (with_x || !name.starts_with(b"x-"));
-        let conditions = arguments.iter().filter(|(name, _)| counts(name.0));
+        let is_condition = |name: &[u8]| name != b"x-match" && (with_x || !name.starts_with(b"x-"));
+        let conditions = arguments.iter().filter(|(name, _)| is_condition(name.0));
         let mut conditions: Vec<_> = conditions.map(|(name, value)| condition(name.0, value)).collect();
         conditions.sort_unstable();
         conditions.dedup();
         Ok(Self {
-            wants_all,
+            match_all,
             conditions: conditions.into(),
         })
     }

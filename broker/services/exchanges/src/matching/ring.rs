@@ -8,7 +8,7 @@ use foldhash::HashMap;
 use crate::matching::{BindingError, Target};
 
 /// Ring points per unit of weight. With this many, shares vary by about 10%.
-const POINTS: u64 = 128;
+const POINTS_PER_WEIGHT: u64 = 128;
 
 /// The highest weight of a binding.
 pub const MAX_WEIGHT: u64 = 1000;
@@ -49,7 +49,7 @@ impl Ring {
     }
 
     pub(crate) fn total_weight(&self) -> usize {
-        self.points.len() / POINTS as usize
+        self.points.len() / POINTS_PER_WEIGHT as usize
     }
 
     pub(crate) fn find(&self, hashed: &[u8], found: &mut Vec<Target>) {
@@ -71,7 +71,7 @@ fn points(target: Target, weights: std::ops::Range<u64>) -> impl Iterator<Item =
         Target::Queue(number) => mix(number),
         Target::Exchange(number) => mix(!number),
     };
-    let numbers = weights.start * POINTS..weights.end * POINTS;
+    let numbers = weights.start * POINTS_PER_WEIGHT..weights.end * POINTS_PER_WEIGHT;
     numbers.map(move |number| (mix(seed ^ number), target))
 }
 

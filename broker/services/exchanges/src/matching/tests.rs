@@ -44,7 +44,7 @@ fn topics() {
 }
 
 #[test]
-fn what_fits_nowhere_goes_to_the_alternate_exchange() {
+fn unmatched_messages_go_to_the_alternate_exchange() {
     let mut exchanges = Exchanges::default();
     exchanges.declare("d", 1, Kind::Direct, Some("rest"));
     assert_eq!(by_key(&exchanges, "d", "x"), [0; 0]);
@@ -96,10 +96,10 @@ fn refusals() {
     }
     assert_eq!(Kind::parse("x-new", &nothing), Err(KindError::Unknown));
     assert_eq!(Kind::parse(DELAYED, &nothing), Err(KindError::Delayed));
-    for (kind, is_one) in [("fanout", true), (DELAYED, false), ("x-new", false)] {
+    for (kind, is_valid) in [("fanout", true), (DELAYED, false), ("x-new", false)] {
         let mut buffer = Vec::new();
         let delayed = Table::build(&mut buffer, [("x-delayed-type", Value::Text(kind.as_bytes()))]);
-        assert_eq!(Kind::parse(DELAYED, &delayed).is_ok(), is_one, "{kind}");
+        assert_eq!(Kind::parse(DELAYED, &delayed).is_ok(), is_valid, "{kind}");
     }
     let mut buffer = Vec::new();
     let both = Table::build(
@@ -226,28 +226,28 @@ fn binding() -> impl Strategy<Value = Binding> {
     })
 }
 
-fn fits_pattern(words: &[&str], pattern: &[&str]) -> bool {
+fn matches_pattern(words: &[&str], pattern: &[&str]) -> bool {
     match (pattern, words) {
         ([], []) => true,
         (["#", rest @ ..], _) => {
-            fits_pattern(words, rest) || (!words.is_empty() && fits_pattern(&words[1..], pattern))
+            matches_pattern(words, rest) || (!words.is_empty() && matches_pattern(&words[1..], pattern))
         }
-        (["*", pattern @ ..], [_, words @ ..]) => fits_pattern(words, pattern),
-        ([a, pattern @ ..], [b, words @ ..]) => a == b && fits_pattern(words, pattern),
+        (["*", pattern @ ..], [_, words @ ..]) => matches_pattern(words, pattern),
+        ([a, pattern @ ..], [b, words @ ..]) => a == b && matches_pattern(words, pattern),
         _ => false,
     }
 }
 
-fn fits_headers(headers: &[(&str, Value<'_>)], arguments: &[(&str, Value<'_>)]) -> bool {
+fn matches_headers(headers: &[(&str, Value<'_>)], arguments: &[(&str, Value<'_>)]) -> bool {
     let Value::Text(kind) = arguments[0].1 else {
         panic!()
     };
-    let counts = |name: &str| kind.ends_with(b"with-x") || !name.starts_with("x-");
+    let is_condition = |name: &str| kind.ends_with(b"with-x") || !name.starts_with("x-");
     let is_same =
         |a: &Value<'_>, b: &Value<'_>| a == b || (a.integer().is_some() && a.integer() == b.integer());
     let mut fits = arguments[1..]
         .iter()
-        .filter(|(name, _)| counts(name))
+        .filter(|(name, _)| is_condition(name))
         .map(|(name, wanted)| {
             let mut same_name = headers.iter().filter(|(other, _)| other == name);
             same_name.any(|(_, value)| *wanted == Value::Void || is_same(value, wanted))
@@ -279,8 +279,8 @@ fn naive(bindings: &[Binding], from: usize, key: &str, headers: &[(&str, Value<'
             let fits = match NAMES[exchange] {
                 "direct" => binding.key == key,
                 "fanout" => true,
-                "headers" => fits_headers(headers, &binding.arguments),
-                _ => fits_pattern(&words, &pattern),
+                "headers" => matches_headers(headers, &binding.arguments),
+                _ => matches_pattern(&words, &pattern),
             };
             match binding.target {
                 _ if !fits => {}

@@ -119,14 +119,14 @@ impl Patterns {
         let mut node = ROOT;
         for word in words(key) {
             let known = self.number(word).and_then(|number| self.edge(node, number));
-            node = known.unwrap_or_else(|| self.grow(node, word));
+            node = known.unwrap_or_else(|| self.add_child(node, word));
         }
         self.nodes[node as usize].targets.add(target);
     }
 
     /// Adds a node below `parent`.
-    fn grow(&mut self, parent: u32, word: &[u8]) -> u32 {
-        let number = self.take_word(word);
+    fn add_child(&mut self, parent: u32, word: &[u8]) -> u32 {
+        let number = self.intern_word(word);
         let node = self.free_nodes.pop().unwrap_or_else(|| {
             self.nodes.push(Node::default());
             self.nodes.len() as u32 - 1
@@ -138,7 +138,7 @@ impl Patterns {
     }
 
     /// Interns a word and counts one more edge that uses it.
-    fn take_word(&mut self, word: &[u8]) -> u32 {
+    fn intern_word(&mut self, word: &[u8]) -> u32 {
         if let Some(number @ (STAR | HASH)) = self.number(word) {
             return number;
         }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use mainstem_exchanges::{Destination, Refusal, Topology};
-use mainstem_streams::{Error, Placement};
+use mainstem_streams::{Error, LeaderPlacement};
 use wire_amqp::Table;
 
 use crate::node::{ACCOUNT, bind, declare, route, unbind};
-use crate::nodes::{Nodes, until};
+use crate::test_cluster::{TestCluster, wait_until};
 
-async fn topologies(nodes: &Nodes) -> Vec<Arc<Topology>> {
+async fn topologies(nodes: &TestCluster) -> Vec<Arc<Topology>> {
     let mut all = Vec::new();
     for member in &nodes.members {
         all.push(member.node.topology().await);
@@ -19,8 +19,8 @@ async fn topologies(nodes: &Nodes) -> Vec<Arc<Topology>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_node_answered_all_nodes_route_by() {
-    let nodes = Nodes::start(3).await;
+async fn confirmed_changes_apply_on_all_nodes() {
+    let nodes = TestCluster::start(3).await;
     let all = topologies(&nodes).await;
     let began = Instant::now();
     for round in 0..60 {
@@ -43,11 +43,11 @@ async fn what_one_node_answered_all_nodes_route_by() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_cut_off_does_not_route_by_what_was() {
-    let nodes = Nodes::start(3).await;
+async fn partitioned_node_does_not_route_by_stale_bindings() {
+    let nodes = TestCluster::start(3).await;
     let all = topologies(&nodes).await;
     bind(&all[0], "amq.direct", "before", "a").await;
-    nodes.cut_off(3);
+    nodes.partition(3);
     let began = Instant::now();
     // The first change waits until that node has stopped routing.
     bind(&all[0], "amq.direct", "q", "a").await;
@@ -59,7 +59,7 @@ async fn a_node_that_is_cut_off_does_not_route_by_what_was() {
     }
     println!("later ones {:?} each", began.elapsed() / 50);
     assert_eq!(route(&all[2], "amq.direct", "a"), Err(Refusal::Stale));
-    nodes.join();
+    nodes.heal();
     all[2].refreshed().await;
     assert_eq!(route(&all[2], "amq.direct", "a").unwrap(), ["before", "q"]);
     assert_eq!(route(&all[2], "amq.direct", "49").unwrap(), ["q"]);
@@ -87,25 +87,25 @@ async fn keep_binding(topology: Arc<Topology>, queue: String) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_hold_while_the_lead_is_handed_over() {
-    let nodes = Nodes::start(3).await;
+async fn confirmed_changes_survive_leadership_transfers() {
+    let nodes = TestCluster::start(3).await;
     let all = topologies(&nodes).await;
     let binding: Vec<_> = (0..3)
         .map(|at| tokio::spawn(keep_binding(Arc::clone(&all[at]), format!("q{at}"))))
         .collect();
-    let mut handed_over = 0;
-    while !binding.iter().all(tokio::task::JoinHandle::is_finished) || handed_over < 2 {
-        let placement = Placement::default();
+    let mut transfers = 0;
+    while !binding.iter().all(tokio::task::JoinHandle::is_finished) || transfers < 2 {
+        let placement = LeaderPlacement::default();
         let leader = nodes.leader().await;
         let stepped = leader
             .streams
             .controller()
             .step_down(ACCOUNT, "$EXCHANGES", &placement)
             .await;
-        handed_over += usize::from(stepped.is_ok());
+        transfers += usize::from(stepped.is_ok());
         tokio::task::yield_now().await;
     }
-    println!("handed over {handed_over} times");
+    println!("handed over {transfers} times");
     for (at, binding) in binding.into_iter().enumerate() {
         let bound = binding.await.unwrap();
         assert!(!bound.is_empty());
@@ -119,7 +119,7 @@ async fn changes_hold_while_the_lead_is_handed_over() {
     }
     // All nodes converge on the same bindings.
     let listed = |topology: &Topology| topology.bindings(None, usize::MAX);
-    until("all know all", async || {
+    wait_until("all know all", async || {
         all.iter().all(|topology| listed(topology) == listed(&all[0]))
     })
     .await;
@@ -129,7 +129,7 @@ async fn changes_hold_while_the_lead_is_handed_over() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_replica_routes_as_well() {
-    let nodes = Nodes::start(4).await;
+    let nodes = TestCluster::start(4).await;
     let all = topologies(&nodes).await;
     let has_replica = |at: usize| nodes.members[at].node.streams.has_replica(ACCOUNT, "$EXCHANGES");
     let without: Vec<_> = (0..4).filter(|at| !has_replica(*at)).collect();

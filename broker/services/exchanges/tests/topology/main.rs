@@ -1,7 +1,7 @@
 //! Topology tests on real streams, on one node and in a cluster.
 #![allow(clippy::unwrap_used, reason = "a test that can not go on may panic")]
 
-mod alone;
 mod cluster;
 mod node;
-mod nodes;
+mod standalone;
+mod test_cluster;

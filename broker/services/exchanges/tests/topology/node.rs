@@ -9,8 +9,8 @@ use mainstem_exchanges::{Destination, Exchange, Message, Refusal, Topologies, To
 use mainstem_storage::sim::{Disk, SimStorage};
 use mainstem_storage::{LogStore, StateStore};
 use mainstem_streams::{
-    Advisory, Clock, Cluster, ConsumerRef, Delivery, FrontId, Options, Outlet, Parts, Published, Room, Said,
-    Service, Sleep, Status, Streams, SystemClock, Target,
+    Advisory, Clock, ClusterSetup, ConsumerInput, ConsumerRef, Delivery, DeliveryCapacity, FrontId, Options,
+    Published, Service, ServiceParts, Sleep, Status, StreamEvents, Streams, SystemClock, Target,
 };
 use tokio::runtime::Handle;
 use wire_amqp::{Properties, Table, Value};
@@ -18,11 +18,16 @@ use wire_amqp::{Properties, Table, Value};
 pub const ACCOUNT: &str = "A";
 
 /// Ignores all stream events.
-struct Front;
+struct NoopEvents;
 
-impl Outlet for Front {
-    fn deliver(&self, _to: &Target, _consumer: &ConsumerRef, _deliveries: &[Delivery<'_>]) -> Room {
-        Room::More
+impl StreamEvents for NoopEvents {
+    fn deliver(
+        &self,
+        _to: &Target,
+        _consumer: &ConsumerRef,
+        _deliveries: &[Delivery<'_>],
+    ) -> DeliveryCapacity {
+        DeliveryCapacity::Available
     }
 
     fn status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
@@ -39,39 +44,39 @@ impl Outlet for Front {
 
     fn confirmed(&self, _account: &str, _reply: Bytes) {}
 
-    fn pass_on(&self, _consumer: &ConsumerRef, _said: Said) {}
+    fn forward_to_leader(&self, _consumer: &ConsumerRef, _message: ConsumerInput) {}
 
     fn advisory(&self, _account: &str, _advisory: Advisory) {}
 }
 
 /// The system clock, with a wall time that tests can advance.
 #[derive(Default)]
-pub struct Ahead {
+pub struct AdjustableClock {
     clock: OnceLock<SystemClock>,
-    by_ns: AtomicU64,
+    offset_ns: AtomicU64,
 }
 
-impl Ahead {
+impl AdjustableClock {
     fn clock(&self) -> &SystemClock {
         self.clock.get_or_init(SystemClock::new)
     }
 
     pub fn advance(&self, by: Duration) {
-        self.by_ns.fetch_add(by.as_nanos() as u64, Ordering::Relaxed);
+        self.offset_ns.fetch_add(by.as_nanos() as u64, Ordering::Relaxed);
     }
 }
 
-impl Clock for Ahead {
+impl Clock for AdjustableClock {
     fn wall_ns(&self) -> u64 {
-        self.clock().wall_ns() + self.by_ns.load(Ordering::Relaxed)
+        self.clock().wall_ns() + self.offset_ns.load(Ordering::Relaxed)
     }
 
     fn steady_ns(&self) -> u64 {
         self.clock().steady_ns()
     }
 
-    fn moment_until(&self, until_ns: u64) -> Sleep {
-        self.clock().moment_until(until_ns)
+    fn precise_sleep_until(&self, until_ns: u64) -> Sleep {
+        self.clock().precise_sleep_until(until_ns)
     }
 
     fn sleep_until(&self, until_ns: u64) -> Sleep {
@@ -82,33 +87,37 @@ impl Clock for Ahead {
 pub struct Node {
     pub streams: Arc<Streams>,
     pub topologies: Arc<Topologies>,
-    pub clock: Arc<Ahead>,
+    pub clock: Arc<AdjustableClock>,
 }
 
 impl Node {
     /// Starts a node on a simulated disk without latency.
-    pub async fn on(disk: &Disk, cluster: Option<Cluster>) -> Self {
+    pub async fn start_on_disk(disk: &Disk, cluster: Option<ClusterSetup>) -> Self {
         let SimStorage { log, state } = SimStorage::open(disk).unwrap();
         Self::start(log, state, cluster).await
     }
 
-    pub async fn start(log: Arc<dyn LogStore>, state: Arc<dyn StateStore>, cluster: Option<Cluster>) -> Self {
+    pub async fn start(
+        log: Arc<dyn LogStore>,
+        state: Arc<dyn StateStore>,
+        cluster: Option<ClusterSetup>,
+    ) -> Self {
         let mut options = Options::default();
         if let Some(cluster) = &cluster {
             options.raft.node_id = cluster.transport.node_id();
         }
-        let clock = Arc::new(Ahead::default());
-        let parts = Parts {
+        let clock = Arc::new(AdjustableClock::default());
+        let parts = ServiceParts {
             log,
             state,
             options,
-            outlet: Arc::new(Front),
+            events: Arc::new(NoopEvents),
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             cluster,
         };
         let streams = Streams::start(parts).await.unwrap();
         let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
-        streams.serve(Service::Topology, &topologies, Topologies::answer);
+        streams.serve(Service::Topology, &topologies, Topologies::handle_peer_request);
         Self {
             streams,
             topologies,
@@ -122,7 +131,7 @@ impl Node {
     }
 
     pub async fn topology(&self) -> Arc<Topology> {
-        self.topologies.of(ACCOUNT).await.unwrap()
+        self.topologies.load(ACCOUNT).await.unwrap()
     }
 }
 

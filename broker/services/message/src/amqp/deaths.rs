@@ -37,15 +37,15 @@ pub(super) fn to_array<'a>(json: &[u8], buffer: &'a mut Vec<u8>) -> Option<Value
 
 fn table(death: &Death) -> Vec<u8> {
     let (mut keys, mut table) = (Vec::new(), Vec::new());
-    let of_keys = death.routing_keys.iter().map(|key| Value::Text(key.as_bytes()));
-    let of_keys = Array::build(&mut keys, of_keys);
+    let key_values = death.routing_keys.iter().map(|key| Value::Text(key.as_bytes()));
+    let key_values = Array::build(&mut keys, key_values);
     let fields = [
         ("count", Value::I64(death.count as i64)),
         ("reason", Value::Text(death.reason.as_bytes())),
         ("queue", Value::Text(death.queue.as_bytes())),
         ("time", Value::Timestamp(death.time)),
         ("exchange", Value::Text(death.exchange.as_bytes())),
-        ("routing-keys", Value::Array(of_keys)),
+        ("routing-keys", Value::Array(key_values)),
     ];
     let expiration = death.original_expiration.as_ref();
     let expiration = expiration.map(|text| ("original-expiration", Value::Text(text.as_bytes())));
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deaths_come_back() {
+    fn deaths_round_trip() {
         let text = "[{\"count\":2,\"reason\":\"expired\",\"queue\":\"a\",\"time\":7,\"exchange\":\"\",\"routing-keys\":[\"a\"],\
                     \"original-expiration\":\"5\"}]";
         let mut buffer = Vec::new();

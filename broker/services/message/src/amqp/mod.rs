@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use wire_amqp::{MAX_SHORT_BYTES, Properties, ShortBytes, Table, Value};
+use wire_amqp::{MAX_SHORT_STRING_BYTES, Properties, ShortBytes, Table, Value};
 
 use crate::block::{self, Header, Tag, Writer};
 use crate::table::{
@@ -19,26 +19,28 @@ use crate::{reply, routing};
 const NO_PROPERTIES: [u8; 2] = [0, 0];
 
 /// The exchange and the routing key; `None` for a message published directly to its queue.
-pub type Place<'a> = Option<(&'a str, &'a [u8])>;
+pub type ExchangeRoute<'a> = Option<(&'a str, &'a [u8])>;
 
 /// The string properties, each with its cross-protocol header name.
-fn strings<'p, 'a>(of: &'p mut Properties<'a>) -> [(&'static str, &'p mut Option<ShortBytes<'a>>); 10] {
+fn strings<'p, 'a>(
+    properties: &'p mut Properties<'a>,
+) -> [(&'static str, &'p mut Option<ShortBytes<'a>>); 10] {
     [
-        (CONTENT_TYPE, &mut of.content_type),
-        ("content-encoding", &mut of.content_encoding),
-        (CORRELATION, &mut of.correlation_id),
-        (REPLY_TO, &mut of.reply_to),
-        (EXPIRATION, &mut of.expiration),
-        (MESSAGE_ID, &mut of.message_id),
-        ("type", &mut of.kind),
-        (USER_ID, &mut of.user_id),
-        ("app-id", &mut of.app_id),
-        ("cluster-id", &mut of.cluster_id),
+        (CONTENT_TYPE, &mut properties.content_type),
+        ("content-encoding", &mut properties.content_encoding),
+        (CORRELATION, &mut properties.correlation_id),
+        (REPLY_TO, &mut properties.reply_to),
+        (EXPIRATION, &mut properties.expiration),
+        (MESSAGE_ID, &mut properties.message_id),
+        ("type", &mut properties.kind),
+        (USER_ID, &mut properties.user_id),
+        ("app-id", &mut properties.app_id),
+        ("cluster-id", &mut properties.cluster_id),
     ]
 }
 
 /// Builds the header block for the encoded properties `raw`. The caller has validated `user_id`.
-pub fn encode(place: Place<'_>, raw: &[u8]) -> Vec<u8> {
+pub fn encode(route: ExchangeRoute<'_>, raw: &[u8]) -> Vec<u8> {
     let mut writer = Writer::default();
     if raw != NO_PROPERTIES {
         let lines = to_lines(Properties::parse(raw).unwrap_or_default());
@@ -52,7 +54,7 @@ pub fn encode(place: Place<'_>, raw: &[u8]) -> Vec<u8> {
             writer.plain(AMQP_PROPERTIES, STANDARD_NO_PAD.encode(raw));
         }
     }
-    if let Some((exchange, key)) = place {
+    if let Some((exchange, key)) = route {
         writer.property(EXCHANGE, exchange);
         writer.property(ROUTING_KEY, key);
     }
@@ -79,7 +81,7 @@ fn to_lines(mut properties: Properties<'_>) -> Vec<u8> {
     for (ShortBytes(name), value) in properties.headers.unwrap_or_default().iter() {
         match to_bytes(name, value) {
             // An ID that is too long for the native field is delivered, and echoed, as a header.
-            Some(id) if name == CORRELATION.as_bytes() && id.len() > MAX_SHORT_BYTES => {
+            Some(id) if name == CORRELATION.as_bytes() && id.len() > MAX_SHORT_STRING_BYTES => {
                 writer.property(CORRELATION, id)
             }
             Some(value) if !name.is_empty() => writer.user(name, &value),
@@ -123,8 +125,8 @@ impl Stored {
     }
 
     /// The properties with `x-delivery-count` set to the number of earlier deliveries.
-    pub fn counted(&self, before: u64) -> Vec<u8> {
-        let count = Value::I64(i64::try_from(before).unwrap_or(i64::MAX));
+    pub fn with_delivery_count(&self, earlier_deliveries: u64) -> Vec<u8> {
+        let count = Value::I64(i64::try_from(earlier_deliveries).unwrap_or(i64::MAX));
         with_fields(
             Properties::parse(&self.properties).unwrap_or_default(),
             &[(b"x-delivery-count", count)],
@@ -193,7 +195,7 @@ fn from_lines(block: &[u8]) -> Vec<u8> {
 }
 
 fn short<'a>(header: &'a Header<'_>) -> Option<ShortBytes<'a>> {
-    (header.value.len() <= MAX_SHORT_BYTES).then_some(ShortBytes(&header.value))
+    (header.value.len() <= MAX_SHORT_STRING_BYTES).then_some(ShortBytes(&header.value))
 }
 
 /// Fills the property of the header's name. False if the header belongs in the table instead.
@@ -256,7 +258,9 @@ fn with_fields(properties: Properties<'_>, fields: &[(&[u8], Value<'_>)]) -> Vec
         let all: Vec<_> = all
             .map(|(name, value)| (String::from_utf8_lossy(name), value))
             .collect();
-        let fitting = all.iter().filter(|(name, _)| name.len() <= MAX_SHORT_BYTES);
+        let fitting = all
+            .iter()
+            .filter(|(name, _)| name.len() <= MAX_SHORT_STRING_BYTES);
         headers = Some(Table::build(
             &mut buffer,
             fitting.map(|(name, value)| (&**name, *value)),

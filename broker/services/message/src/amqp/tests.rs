@@ -9,13 +9,13 @@ fn encoded(properties: &Properties<'_>) -> Vec<u8> {
     with_fields(*properties, &[])
 }
 
-fn others_read(block: &[u8]) -> Vec<(String, String)> {
+fn stomp_headers(block: &[u8]) -> Vec<(String, String)> {
     let owned = |(name, value): crate::stomp::Header<'_>| (name.into_owned(), value.into_owned());
     crate::stomp::decode(block, b"").into_iter().map(owned).collect()
 }
 
 #[test]
-fn others_read_properties_as_headers() {
+fn other_protocols_read_properties_as_headers() {
     let mut buffer = Vec::new();
     let table = [
         ("kind", Value::Text(b"book")),
@@ -38,14 +38,14 @@ fn others_read_properties_as_headers() {
         ("price", "7"),
     ];
     assert_eq!(
-        others_read(&block),
+        stomp_headers(&block),
         expected.map(|(name, value)| (name.into(), value.into()))
     );
     assert!(encode(None, &encoded(&Properties::default())).is_empty());
 }
 
 #[test]
-fn headers_of_others_are_properties() {
+fn headers_from_other_protocols_become_properties() {
     let block = b"NATS/1.0\r\ntype: x\r\npriority: 9\r\npriority: high\r\nkind: book\r\n\r\n";
     let stored = Stored::read(block, "q");
     let properties = Properties::parse(&stored.properties).unwrap();
@@ -60,7 +60,7 @@ fn headers_of_others_are_properties() {
 }
 
 #[test]
-fn a_place_is_added_to_any_block() {
+fn route_can_be_added_to_any_block() {
     for block in [&b""[..], b"NATS/1.0\r\nkind: x\r\n\r\n"] {
         let stored = Stored::read(&routing::with_route(block, "amq.topic", b"a.b"), "q");
         assert_eq!(
@@ -72,7 +72,7 @@ fn a_place_is_added_to_any_block() {
 }
 
 #[test]
-fn what_is_added_on_the_way_is_there() {
+fn headers_added_by_the_broker_reach_the_consumer() {
     let mut buffer = Vec::new();
     let table = Table::build(&mut buffer, [("n", Value::U8(1))]);
     let properties = Properties {

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_histogram_ends_with_all_values() {
+    fn a_histogram_ends_with_the_inf_bucket() {
         let histogram = Histogram {
             buckets: vec![(0.5, 1), (2.0, 4)],
             sum: 9.25,
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn families_of_one_name_become_one_and_empty_ones_vanish() {
+    fn same_name_families_merge_and_empty_ones_are_omitted() {
         let text = encode(vec![
             Family::gauge("a", "First.").with(&[("worker", "0")], 1_u64),
             Family::gauge("b", "None."),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_are_no_numbers() {
+    fn special_float_values() {
         assert_eq!(float(f64::NAN), "NaN");
         assert_eq!(float(f64::INFINITY), "+Inf");
         assert_eq!(float(f64::NEG_INFINITY), "-Inf");

@@ -161,14 +161,14 @@ async fn scrape(sources: Arc<Vec<Arc<dyn MetricSource>>>) -> Reply {
 }
 
 /// Keeps the first `max` samples, and returns the number dropped.
-fn truncate(families: &mut [Family], most: usize) -> usize {
-    let mut room = most;
+fn truncate(families: &mut [Family], max: usize) -> usize {
+    let mut remaining = max;
     let mut left_out = 0;
     for family in families {
-        let kept = family.samples.len().min(room);
+        let kept = family.samples.len().min(remaining);
         left_out += family.samples.len() - kept;
         family.samples.truncate(kept);
-        room -= kept;
+        remaining -= kept;
     }
     left_out
 }
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scrape_has_a_bound() {
+    fn scrapes_are_truncated_at_the_sample_limit() {
         let gauge = |samples: u64| {
             (0..samples).fold(Family::gauge("a", ""), |family, value| {
                 family.with(&[("n", &value.to_string())], value)

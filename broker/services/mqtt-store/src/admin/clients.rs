@@ -10,17 +10,17 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::Frontend;
-use super::shown::{Found, LISTED_BYTES, Shown, State, session};
-use super::stored::{Mark, Walk};
+use super::client_info::{ClientEntry, ClientInfo, MAX_LISTED_FILTER_BYTES, State, describe_session};
+use super::scan::{ScanPosition, StreamScan};
 use crate::store::{MESSAGES, SESSIONS, Store};
 
 /// Default and maximum number of clients per page.
-const PAGE: usize = 256;
-const MAX_PAGE: usize = 1_024;
+const DEFAULT_PAGE_SIZE: usize = 256;
+const MAX_PAGE_SIZE: usize = 1_024;
 
 /// Filters and pagination of a client listing.
 #[derive(Clone, Default)]
-pub struct Wanted {
+pub struct ClientQuery {
     pub client_id: Option<Box<str>>,
     pub account: Option<Arc<Account>>,
     pub state: Option<State>,
@@ -29,7 +29,7 @@ pub struct Wanted {
     pub limit: usize,
     pub after: Cursor,
     /// Includes stored sessions only if this node leads their stream.
-    pub leads: bool,
+    pub leader_only: bool,
 }
 
 /// The start of a page.
@@ -37,7 +37,7 @@ pub struct Wanted {
 pub enum Cursor {
     /// Connections from this ID on, followed by stored sessions.
     Connection(u64),
-    Session(Mark),
+    Session(ScanPosition),
 }
 
 impl Default for Cursor {
@@ -54,12 +54,12 @@ impl Cursor {
         }
         let (account, seq) = text.strip_prefix('s')?.split_once('.')?;
         let (account, seq) = (account.parse().ok()?, seq.parse().ok()?);
-        Some(Self::Session(Mark { account, seq }))
+        Some(Self::Session(ScanPosition { account, seq }))
     }
 }
 
 /// Parses an optional pagination cursor.
-pub fn cursor(after: Option<&str>) -> Result<Cursor, String> {
+pub fn parse_cursor(after: Option<&str>) -> Result<Cursor, String> {
     after.map_or(Ok(Cursor::default()), |after| {
         Cursor::parse(after).ok_or_else(|| format!("{after:?} is not a valid pagination cursor"))
     })
@@ -69,7 +69,7 @@ impl std::fmt::Display for Cursor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Connection(conn) => write!(f, "c{conn}"),
-            Self::Session(Mark { account, seq }) => write!(f, "s{account}.{seq}"),
+            Self::Session(ScanPosition { account, seq }) => write!(f, "s{account}.{seq}"),
         }
     }
 }
@@ -77,7 +77,7 @@ impl std::fmt::Display for Cursor {
 /// A page of clients, and the cursor of the next page.
 #[derive(Debug, Default, Serialize)]
 pub struct Page {
-    pub(crate) clients: Vec<Shown>,
+    pub(crate) clients: Vec<ClientInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
 }
@@ -86,69 +86,69 @@ pub struct Page {
 ///
 /// # Errors
 /// The stored sessions cannot be read.
-pub async fn page(front: &dyn Frontend, wanted: Wanted) -> Result<Page, Error> {
-    let limit = match wanted.limit {
-        0 => PAGE,
-        limit => limit.min(MAX_PAGE),
+pub async fn page(front: &dyn Frontend, query: ClientQuery) -> Result<Page, Error> {
+    let limit = match query.limit {
+        0 => DEFAULT_PAGE_SIZE,
+        limit => limit.min(MAX_PAGE_SIZE),
     };
-    let (mut found, mut next) = match wanted.after {
-        Cursor::Connection(from) if wanted.state.is_none_or(|state| state == State::Connected) => {
-            front.connected_page(&wanted, from, limit).await
+    let (mut found, mut next) = match query.after {
+        Cursor::Connection(from) if query.state.is_none_or(|state| state == State::Connected) => {
+            front.connected_page(&query, from, limit).await
         }
         _ => (Vec::new(), None),
     };
     let store = front.store();
-    if let (None, Some(store), true) = (next, &store, wanted.state != Some(State::Connected)) {
-        let from = match wanted.after {
+    if let (None, Some(store), true) = (next, &store, query.state != Some(State::Connected)) {
+        let from = match query.after {
             Cursor::Session(mark) => mark,
-            Cursor::Connection(_) => Mark::default(),
+            Cursor::Connection(_) => ScanPosition::default(),
         };
-        let (sessions, rest) = away(store, &wanted, from, limit - found.len()).await?;
+        let (sessions, rest) = stored_sessions(store, &query, from, limit - found.len()).await?;
         found.extend(sessions);
         next = rest.map(Cursor::Session);
     }
-    if wanted.subscriptions {
-        next = shorten(&mut found).or(next);
+    if query.subscriptions {
+        next = truncate_to_size(&mut found).or(next);
     }
     if let Some(store) = &store {
-        count_waiting(store, &mut found, COUNTING).await;
+        count_backlogs(store, &mut found, BACKLOG_COUNT_TIMEOUT).await;
     }
     Ok(Page {
-        clients: found.into_iter().map(|found| found.shown).collect(),
+        clients: found.into_iter().map(|found| found.info).collect(),
         next: next.map(|next| next.to_string()),
     })
 }
 
 /// Lists stored sessions whose clients are not connected to this node.
-async fn away(
+async fn stored_sessions(
     store: &Store,
-    wanted: &Wanted,
-    from: Mark,
-    most: usize,
-) -> Result<(Vec<Found>, Option<Mark>), Error> {
-    let filter = match &wanted.client_id {
+    query: &ClientQuery,
+    from: ScanPosition,
+    max: usize,
+) -> Result<(Vec<ClientEntry>, Option<ScanPosition>), Error> {
+    let filter = match &query.client_id {
         Some(id) => {
             let subject = crate::store::session_subject(id);
             String::from_utf8_lossy(&subject[SESSIONS.prefix.len()..]).into_owned()
         }
         None => "*".to_owned(),
     };
-    let walk = Walk {
+    let scan = StreamScan {
         store,
         stream: &SESSIONS,
         filters: vec![filter],
-        account: wanted.account.clone(),
-        leads: wanted.leads,
+        account: query.account.clone(),
+        leader_only: query.leader_only,
     };
     let mut found = Vec::new();
-    let next = walk
+    let next = scan
         .page(from, |account, stored| {
-            if found.len() >= most {
+            if found.len() >= max {
                 return false;
             }
-            let session = session(store, account, stored, wanted.subscriptions);
-            let is_wanted = |found: &Found| wanted.state.is_none_or(|state| state == found.shown.state);
-            found.extend(session.filter(is_wanted));
+            let session = describe_session(store, account, stored, query.subscriptions);
+            let is_selected = |found: &ClientEntry| query.state.is_none_or(|state| state == found.info.state);
+            found.extend(session.filter(is_selected));
             true
         })
         .await?;
@@ -156,39 +156,44 @@ async fn away(
 }
 
 /// Truncates the page when its subscription lists grow too large. Returns the cursor of the first entry removed.
-fn shorten(found: &mut Vec<Found>) -> Option<Cursor> {
+fn truncate_to_size(found: &mut Vec<ClientEntry>) -> Option<Cursor> {
     let mut bytes = 0;
-    let is_over = |found: &Found| {
-        let list = found.shown.subscriptions_list.iter().flatten();
+    let is_over = |found: &ClientEntry| {
+        let list = found.info.subscriptions_list.iter().flatten();
         bytes += list.map(|subscription| subscription.filter.len()).sum::<usize>();
-        bytes > LISTED_BYTES
+        bytes > MAX_LISTED_FILTER_BYTES
     };
     // Always keep at least one entry.
     let at = found.iter().position(is_over).filter(|_| found.len() > 1)?.max(1);
-    let next = found.get(at).map(|found| found.at);
+    let next = found.get(at).map(|found| found.page_cursor);
     found.truncate(at);
     next
 }
 
 /// Time limit for counting the backlogs of one page's sessions.
-const COUNTING: Duration = Duration::from_secs(2);
+const BACKLOG_COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn count_waiting(store: &Store, found: &mut [Found], limit: Duration) {
-    let until = Instant::now() + limit;
+pub(super) async fn count_backlogs(store: &Store, found: &mut [ClientEntry], limit: Duration) {
+    let deadline = Instant::now() + limit;
     for found in found {
-        if found.shown.waiting.is_some() || Instant::now() > until {
+        if found.info.waiting.is_some() || Instant::now() > deadline {
             continue;
         }
-        let counting = waiting(store, &found.account.name, &found.filters, found.shown.cursor);
-        match tokio::time::timeout_at(until, counting).await {
-            Ok(waiting) => found.shown.waiting = waiting.ok(),
+        let counting = count_backlog(store, &found.account.name, &found.filters, found.info.cursor);
+        match tokio::time::timeout_at(deadline, counting).await {
+            Ok(backlog) => found.info.waiting = backlog.ok(),
             Err(_) => return,
         }
     }
 }
 
 /// Counts the stored messages from sequence `from` on that match `filters`.
-pub async fn waiting(store: &Store, account: &str, filters: &[Vec<u8>], from: u64) -> Result<u64, Error> {
+pub async fn count_backlog(
+    store: &Store,
+    account: &str,
+    filters: &[Vec<u8>],
+    from: u64,
+) -> Result<u64, Error> {
     if filters.is_empty() {
         return Ok(0);
     }
@@ -207,8 +212,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursors_come_back() {
-        let session = Cursor::Session(Mark { account: 2, seq: 9 });
+    fn cursors_round_trip() {
+        let session = Cursor::Session(ScanPosition { account: 2, seq: 9 });
         for cursor in [Cursor::default(), Cursor::Connection(u64::MAX), session] {
             assert_eq!(Cursor::parse(&cursor.to_string()), Some(cursor));
         }

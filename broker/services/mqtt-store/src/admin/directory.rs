@@ -5,23 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::account::Account;
-use mainstem_streams::{Error, Place};
+use mainstem_streams::{Error, LeaderLocation};
 use tokio::task::JoinSet;
 
 use super::Frontend;
-use super::clients::count_waiting;
-use super::shown::{self, Shown};
+use super::client_info::{self, ClientInfo};
+use super::clients::count_backlogs;
 use crate::journal;
 use crate::store::{DIGEST_PREFIX, MAX_ID_BYTES, SESSIONS, Store, session_client_id, session_subject};
 
 pub fn name_of(client_id: &str) -> Cow<'_, str> {
     match client_id.len() <= MAX_ID_BYTES {
         true => client_id.into(),
-        false => name_at(&session_subject(client_id)).into(),
+        false => name_from_subject(&session_subject(client_id)).into(),
     }
 }
 
-fn name_at(subject: &[u8]) -> String {
+fn name_from_subject(subject: &[u8]) -> String {
     session_client_id(subject).unwrap_or_else(|| {
         String::from_utf8_lossy(subject.get(SESSIONS.prefix.len()..).unwrap_or_default()).into_owned()
     })
@@ -42,21 +42,21 @@ pub(super) async fn subject_of(store: &Store, account: &str, name: &str) -> Resu
     }
 }
 
-fn led_store(front: &dyn Frontend, account: &str) -> Option<Arc<Store>> {
-    front
-        .store()
-        .filter(|store| store.streams.place(account, SESSIONS.name) == Some(Place::Here))
+fn store_if_leader(front: &dyn Frontend, account: &str) -> Option<Arc<Store>> {
+    front.store().filter(|store| {
+        store.streams.leader_location_by_name(account, SESSIONS.name) == Some(LeaderLocation::Local)
+    })
 }
 
 /// The names of the stored sessions, if this node leads their stream. Reads only subjects, so a name may repeat.
 pub async fn stored(front: &dyn Frontend, account: &str) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
-    if let Some(store) = led_store(front, account) {
+    if let Some(store) = store_if_leader(front, account) {
         let filter = format!("{}*", SESSIONS.prefix);
         store
             .streams
             .visit_subjects(account, SESSIONS.name, &filter, |subject| {
-                names.push(name_at(subject))
+                names.push(name_from_subject(subject))
             })
             .await?;
     }
@@ -69,10 +69,10 @@ pub async fn describe(
     account: &Arc<Account>,
     names: &[String],
     subscriptions: bool,
-    counting: Duration,
-) -> Result<Vec<Shown>, Error> {
+    count_timeout: Duration,
+) -> Result<Vec<ClientInfo>, Error> {
     let mut found = front.describe(account.id, names, subscriptions).await;
-    if let Some(store) = led_store(front, &account.name) {
+    if let Some(store) = store_if_leader(front, &account.name) {
         // Concurrent reads share their round trip to the followers.
         let mut reads = JoinSet::new();
         for name in names {
@@ -81,7 +81,7 @@ pub async fn describe(
                 let subject = subject_of(&store, &account.name, &name).await?;
                 let row = journal::get(store.table(&account.name, &SESSIONS), &subject).await?;
                 Ok::<_, Error>(
-                    row.and_then(|row| shown::session(&store, &account, &row, subscriptions))
+                    row.and_then(|row| client_info::describe_session(&store, &account, &row, subscriptions))
                         .map(|found| found.named(&name)),
                 )
             });
@@ -91,7 +91,7 @@ pub async fn describe(
         }
     }
     if let Some(store) = front.store() {
-        count_waiting(&store, &mut found, counting).await;
+        count_backlogs(&store, &mut found, count_timeout).await;
     }
-    Ok(found.into_iter().map(|found| found.shown).collect())
+    Ok(found.into_iter().map(|found| found.info).collect())
 }

@@ -67,7 +67,7 @@ pub async fn stored_subscribers(
     for row in store
         .tickets
         .routes
-        .of(&account.name)
+        .for_account(&account.name)
         .find(subject, limit)
         .await?
     {
@@ -85,7 +85,7 @@ pub async fn stored_subscribers(
         };
         let filters: Vec<_> = record.stored_filters().collect();
         let unsent = match Instant::now() < count_until {
-            true => clients::waiting(&store, &account.name, &filters, record.cursor)
+            true => clients::count_backlog(&store, &account.name, &filters, record.cursor)
                 .await
                 .ok(),
             false => None,
@@ -93,8 +93,8 @@ pub async fn stored_subscribers(
         found.push(StoredSubscriber {
             client_id,
             filter: filter.to_owned(),
-            is_offline: record.attached == 0,
-            backlog: unsent.map(|unsent| unsent + record.open.len() as u64),
+            is_offline: record.attached_process == 0,
+            backlog: unsent.map(|unsent| unsent + record.in_flight.len() as u64),
         });
     }
     Ok(found)
@@ -104,7 +104,7 @@ fn matching_filter<'a>(record: &'a Record, subject: &[u8]) -> Option<&'a str> {
     record.subscriptions.iter().find_map(|(filter, options)| {
         let subjects = options.subjects(filter)?;
         let is_stored = options.qos != QoS::AtMostOnce && subjects.group.is_none();
-        let is_hidden = options.is_wild && subject.starts_with(b"$");
+        let is_hidden = options.starts_with_wildcard && subject.starts_with(b"$");
         (is_stored && !is_hidden && subjects.filters.iter().any(|filter| matches(subject, filter)))
             .then_some(&**filter)
     })

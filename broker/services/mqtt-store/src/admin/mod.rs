@@ -2,13 +2,13 @@
 //!
 //! Each function covers what this node answers for. The administration service combines the nodes.
 
+pub mod client_info;
 pub mod clients;
 pub mod directory;
 pub mod inspect;
 pub mod kick;
 pub mod retained;
-pub mod shown;
-pub mod stored;
+pub mod scan;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use std::sync::Arc;
 use mainstem_core::account::{Account, AccountId};
 use tokio::sync::watch;
 
-use self::clients::{Cursor, Wanted};
-use self::shown::Found;
+use self::client_info::ClientEntry;
+use self::clients::{ClientQuery, Cursor};
 use crate::store::Store;
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -30,10 +30,10 @@ pub trait Frontend: Send + Sync {
     /// Up to `limit` connected clients, starting at the connection `from`, and the cursor of the next one.
     fn connected_page<'a>(
         &'a self,
-        wanted: &'a Wanted,
+        wanted: &'a ClientQuery,
         from: u64,
         limit: usize,
-    ) -> BoxFuture<'a, (Vec<Found>, Option<Cursor>)>;
+    ) -> BoxFuture<'a, (Vec<ClientEntry>, Option<Cursor>)>;
 
     /// The names of an account's connected clients.
     fn connected_names(&self, account: AccountId) -> BoxFuture<'_, Vec<String>>;
@@ -44,7 +44,7 @@ pub trait Frontend: Send + Sync {
         account: AccountId,
         names: &[String],
         subscriptions: bool,
-    ) -> BoxFuture<'_, Vec<Found>>;
+    ) -> BoxFuture<'_, Vec<ClientEntry>>;
 
     /// The number of a session's unacknowledged messages; `None` if this node cannot count them now.
     fn waiting<'a>(&'a self, account: &'a str, client_id: &'a str) -> BoxFuture<'a, Option<u64>>;
@@ -53,11 +53,15 @@ pub trait Frontend: Send + Sync {
     fn cut<'a>(&'a self, account: AccountId, client_id: &'a str, forget: bool) -> BoxFuture<'a, usize>;
 
     /// Starts a packet trace, or renews it and returns false. Fails if too many are running.
-    fn trace<'a>(&'a self, node_name: &'a str, order: Order) -> BoxFuture<'a, Result<bool, &'static str>>;
+    fn trace<'a>(
+        &'a self,
+        node_name: &'a str,
+        order: TraceRequest,
+    ) -> BoxFuture<'a, Result<bool, &'static str>>;
 }
 
 /// A request to trace a client.
-pub struct Order {
+pub struct TraceRequest {
     pub client_id: Box<str>,
     /// Restricts the trace to one account.
     pub account: Option<AccountId>,

@@ -5,22 +5,22 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use mainstem_core::account::Account;
 use mainstem_streams::error::Error;
-use mainstem_streams::{Place, PurgeOptions};
+use mainstem_streams::{LeaderLocation, PurgeOptions};
 use serde::Serialize;
 
-use super::stored::{Mark, Walk};
+use super::scan::{ScanPosition, StreamScan};
 use crate::message::Message;
 use crate::store::{RETAINED, Store};
 use crate::subscription::Subjects;
 
 /// A page ends at this many messages, or once it reaches this many bytes.
-const PAGE: usize = 1_024;
-const PAGE_BYTES: usize = 512 << 10;
+const MAX_PAGE_SIZE: usize = 1_024;
+const MAX_PAGE_BYTES: usize = 512 << 10;
 /// Payloads are truncated to this length.
-const SHOWN_BYTES: usize = 256 << 10;
+const MAX_PAYLOAD_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Serialize)]
-pub(super) struct Shown {
+pub(super) struct RetainedInfo {
     topic: String,
     account: String,
     qos: u8,
@@ -35,7 +35,7 @@ pub(super) struct Shown {
 
 #[derive(Debug, Default, Serialize)]
 pub struct Page {
-    messages: Vec<Shown>,
+    messages: Vec<RetainedInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }
@@ -51,7 +51,7 @@ pub fn subjects(filter: &str) -> Option<Vec<String>> {
     if filter.is_empty() || !filter.split('/').enumerate().all(is_level) {
         return None;
     }
-    let subjects = Subjects::of(filter, mainstem_core::subject::MAX_TOKENS)?;
+    let subjects = Subjects::parse(filter, mainstem_core::subject::MAX_TOKENS)?;
     let text = |subject: Vec<u8>| String::from_utf8_lossy(&subject).into_owned();
     Some(subjects.filters.into_iter().map(text).collect())
 }
@@ -64,31 +64,31 @@ pub async fn list(
     store: &Store,
     account: Option<Arc<Account>>,
     filters: Vec<String>,
-    from: Mark,
+    from: ScanPosition,
     with_payload: bool,
 ) -> Result<Page, Error> {
-    let walk = Walk {
+    let scan = StreamScan {
         store,
         stream: &RETAINED,
         filters,
         account,
-        leads: true,
+        leader_only: true,
     };
     let (mut messages, mut bytes) = (Vec::new(), 0);
-    let next = walk
+    let next = scan
         .page(from, |account, stored| {
-            if messages.len() >= PAGE || bytes >= PAGE_BYTES {
+            if messages.len() >= MAX_PAGE_SIZE || bytes >= MAX_PAGE_BYTES {
                 return false;
             }
             let message = Message::new(stored, RETAINED.prefix, true);
             if message.payload.is_empty() || message.is_expired() {
                 return true;
             }
-            let shown = &message.payload[..message.payload.len().min(SHOWN_BYTES)];
-            let payload = with_payload.then(|| String::from_utf8_lossy(shown).into_owned());
+            let truncated = &message.payload[..message.payload.len().min(MAX_PAYLOAD_BYTES)];
+            let payload = with_payload.then(|| String::from_utf8_lossy(truncated).into_owned());
             bytes += message.topic.len() + payload.as_ref().map_or(0, String::len);
             let time_ms = (stored.timestamp_ns / 1_000_000) as i64;
-            messages.push(Shown {
+            messages.push(RetainedInfo {
                 topic: String::from_utf8_lossy(&message.topic).into_owned(),
                 account: account.name.clone(),
                 qos: message.qos as u8,
@@ -96,7 +96,7 @@ pub async fn list(
                 time: Timestamp::from_millisecond(time_ms)
                     .unwrap_or_default()
                     .to_string(),
-                is_cut: payload.is_some() && shown.len() < message.payload.len(),
+                is_cut: payload.is_some() && truncated.len() < message.payload.len(),
                 payload,
             });
             true
@@ -104,14 +104,14 @@ pub async fn list(
         .await?;
     Ok(Page {
         messages,
-        next: next.map(|mark| format!("{}.{}", mark.account, mark.seq)),
+        next: next.map(|position| format!("{}.{}", position.account, position.seq)),
     })
 }
 
 /// Parses a cursor from [`Page::next`].
-pub fn mark(text: &str) -> Option<Mark> {
+pub fn parse_cursor(text: &str) -> Option<ScanPosition> {
     let (account, seq) = text.split_once('.')?;
-    Some(Mark {
+    Some(ScanPosition {
         account: account.parse().ok()?,
         seq: seq.parse().ok()?,
     })
@@ -123,9 +123,14 @@ pub fn mark(text: &str) -> Option<Mark> {
 /// Some of the messages may remain.
 pub async fn remove(store: &Store, account: Option<&Arc<Account>>, filters: &[String]) -> Result<u64, Error> {
     let mut removed = 0;
-    for of in store.node.accounts.all().iter() {
-        let is_wanted = account.is_none_or(|only| only.id == of.id);
-        if !is_wanted || store.streams.place(&of.name, RETAINED.name) != Some(Place::Here) {
+    for candidate in store.node.accounts.all().iter() {
+        let is_selected = account.is_none_or(|only| only.id == candidate.id);
+        if !is_selected
+            || store
+                .streams
+                .leader_location_by_name(&candidate.name, RETAINED.name)
+                != Some(LeaderLocation::Local)
+        {
             continue;
         }
         for filter in filters {
@@ -133,7 +138,7 @@ pub async fn remove(store: &Store, account: Option<&Arc<Account>>, filters: &[St
                 filter: Some(format!("{}{filter}", RETAINED.prefix).into()),
                 ..PurgeOptions::default()
             };
-            removed += store.streams.purge(&of.name, RETAINED.name, purge).await?;
+            removed += store.streams.purge(&candidate.name, RETAINED.name, purge).await?;
         }
     }
     Ok(removed)
@@ -144,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters() {
+    fn topic_filters_map_to_subjects() {
         assert_eq!(subjects("a/#").unwrap_or_default(), ["a.>", "a"]);
         assert_eq!(subjects("#").unwrap_or_default(), [">"]);
         assert_eq!(subjects("1.5 V/+").unwrap_or_default(), ["1%2E5%20V.*"]);

@@ -24,12 +24,12 @@ const ANY_SUBJECT: &[u8] = b"$MQTT.sess.levels.any";
 /// How long subscribers rely on an announcement. Far less than [`ANNOUNCED_FOR`], so that their sessions are stored in time.
 const RELIED_ON_FOR: Duration = Duration::from_secs(120);
 /// A starting node treats an older row as expired. The margin covers any clock skew.
-const EXPIRED_MS: u64 = 24 * 3_600_000;
+const MAX_ROW_AGE_MS: u64 = 24 * 3_600_000;
 /// A SUBSCRIBE with more filters announces all levels.
 const MAX_FILTERS: usize = 256;
 /// While a node is unreachable, each new level would wait for its lease. Beyond this many, all are announced at once.
 const MAX_SLOW_LEVELS: usize = 32;
-const ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 /// This node's latest announcement of a level.
 pub struct Announcement {
@@ -40,22 +40,25 @@ pub struct Announcement {
 
 impl SessionRoute {
     /// The announcements that a SUBSCRIBE must [wait for](Self::announce). `None` stands for a filter that needs no route.
-    pub fn widen(
+    pub fn begin_announcements(
         &self,
         store: &Store,
         mut filters: impl Iterator<Item = Option<Vec<u8>>>,
     ) -> Vec<Arc<Announcement>> {
-        let some: Vec<_> = filters.by_ref().take(MAX_FILTERS).flatten().collect();
+        let first_filters: Vec<_> = filters.by_ref().take(MAX_FILTERS).flatten().collect();
         let keys: BTreeSet<&[u8]> = match filters.next() {
             Some(_) => Levels::ALL.into(),
-            None => some.iter().map(|filter| self.levels.load().key(filter)).collect(),
+            None => first_filters
+                .iter()
+                .map(|filter| self.levels.load().key(filter))
+                .collect(),
         };
         let (mut announcements, mut pending) = (self.announcements.lock(), Vec::new());
         for mut key in keys {
             if announcements.len() >= MAX_SLOW_LEVELS
                 && !announcements.contains_key(key)
                 && !key.starts_with(b"$")
-                && store.streams.others().len() + 1 < store.streams.node_ids().len()
+                && store.streams.connected_peers().len() + 1 < store.streams.node_ids().len()
             {
                 key = ANY;
             }
@@ -123,7 +126,7 @@ impl SessionRoute {
                 .await
             {
                 Ok(_) => break,
-                Err(Error::NotAvailable | Error::OutcomeUnknown) if attempt < ATTEMPTS => {}
+                Err(Error::NotAvailable | Error::OutcomeUnknown) if attempt < MAX_ATTEMPTS => {}
                 Err(error) => return Err(error),
             }
         }
@@ -143,7 +146,7 @@ impl SessionRoute {
         else {
             return;
         };
-        let is_expired = !is_new && now_ms().saturating_sub(row.timestamp_ns / 1_000_000) > EXPIRED_MS;
+        let is_expired = !is_new && now_ms().saturating_sub(row.timestamp_ns / 1_000_000) > MAX_ROW_AGE_MS;
         let now = Instant::now();
         self.update(self.levels.load().key(key), |level| {
             level.until = level

@@ -84,7 +84,7 @@ impl Index {
                 }
             }
             self.next_seq = page.next;
-            if !page.is_cut {
+            if !page.has_more {
                 self.rebuild_at.get_or_insert(2 * self.inserted + 4096);
                 return Ok(());
             }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mainstem_core::account::Account;
-use mainstem_routing::{BoxFuture, Router, Sessions, Source, Target};
+use mainstem_routing::{BoxFuture, RouteSource, Router, Sessions, Target};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, StoredMessage, StreamRef};
 use parking_lot::Mutex;
@@ -72,7 +72,7 @@ impl SessionRoutes {
         self.store.send_replace(Arc::downgrade(store));
     }
 
-    pub(crate) fn of(&self, account: &str) -> Arc<SessionRoute> {
+    pub(crate) fn for_account(&self, account: &str) -> Arc<SessionRoute> {
         let new = || {
             let routes = self.router.routes(account);
             let route = Arc::new(SessionRoute {
@@ -95,15 +95,17 @@ impl SessionRoutes {
     pub(crate) fn stream_changed(&self, stream: &StreamRef, exists: bool) {
         if &**stream.name() == MESSAGES.name {
             // A new stream with the same name may be reported before the old one's removal.
-            self.of(stream.account()).messages.rcu(|known| match exists {
-                true => Some(Arc::new(stream.clone())),
-                false => known.clone().filter(|known| known.id() != stream.id()),
-            });
+            self.for_account(stream.account())
+                .messages
+                .rcu(|current| match exists {
+                    true => Some(Arc::new(stream.clone())),
+                    false => current.clone().filter(|current| current.id() != stream.id()),
+                });
         } else if !exists {
             self.followers.lock().remove(&stream.id());
         } else if &**stream.name() == SESSIONS.name {
             self.followers.lock().entry(stream.id()).or_insert_with(|| {
-                let (route, mut task) = (self.of(stream.account()), JoinSet::new());
+                let (route, mut task) = (self.for_account(stream.account()), JoinSet::new());
                 route.progress.send_modify(|progress| {
                     *progress = Progress::default();
                     route.is_loading.store(true, Ordering::Release);
@@ -197,9 +199,9 @@ impl SessionRoute {
     /// Returns the last committed sequence of the session stream, and makes loading continue at least that far.
     async fn require_end(&self) -> Result<u64, Error> {
         let store = self.store()?;
-        let end = store.end_of(&self.account.name, &SESSIONS).await?;
+        let end = store.last_seq_of(&self.account.name, &SESSIONS).await?;
         self.has_old_peers.store(
-            store.streams.load_level() < 4 && store.streams.cluster_level() < 4,
+            store.streams.load_format_version() < 4 && store.streams.supported_format_version() < 4,
             Ordering::Relaxed,
         );
         self.progress
@@ -218,7 +220,7 @@ fn filters_of(row: &StoredMessage) -> Vec<Vec<u8>> {
         .collect()
 }
 
-impl Source for SessionRoute {
+impl RouteSource for SessionRoute {
     fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async {
             let (end, mut progress) = (self.require_end().await?, self.progress.subscribe());

@@ -26,12 +26,12 @@ impl OperationError {
         }
     }
 
-    pub(super) fn precondition(why: impl Into<String>) -> Self {
-        Self::new(ReplyCode::PRECONDITION_FAILED, why)
+    pub(super) fn precondition(text: impl Into<String>) -> Self {
+        Self::new(ReplyCode::PRECONDITION_FAILED, text)
     }
 
-    pub fn denied(denied: &Denied, vhost: &str, who: &Principal) -> Self {
-        let user = who.user().unwrap_or("guest");
+    pub fn denied(denied: &Denied, vhost: &str, principal: &Principal) -> Self {
+        let user = principal.user().unwrap_or("guest");
         Self::new(
             ReplyCode::ACCESS_REFUSED,
             format!("{denied} in vhost '{vhost}' refused for user '{user}'"),
@@ -61,7 +61,7 @@ impl OperationError {
     }
 
     /// Converts a stream error from an operation on a queue.
-    pub fn of_queue(error: &Error, queue: &str, vhost: &str) -> Self {
+    pub fn from_queue_error(error: &Error, queue: &str, vhost: &str) -> Self {
         match error {
             Error::StreamNotFound => Self::no_queue(queue, vhost),
             error => Self {
@@ -75,7 +75,7 @@ impl OperationError {
 }
 
 pub(super) fn inequivalent(differs: &Inequivalent, vhost: &str) -> OperationError {
-    let shown = |value: &Option<Value>| match value {
+    let describe = |value: &Option<Value>| match value {
         Some(value) => format!("the value '{value}'"),
         None => "none".to_owned(),
     };
@@ -83,27 +83,29 @@ pub(super) fn inequivalent(differs: &Inequivalent, vhost: &str) -> OperationErro
         "inequivalent arg '{}' for queue '{}' in vhost '{vhost}': received {} but current is {}",
         differs.name,
         differs.queue,
-        shown(&differs.received),
-        shown(&differs.current)
+        describe(&differs.received),
+        describe(&differs.current)
     ))
 }
 
 /// Converts a topology error to RabbitMQ's code and text.
 pub fn refused(refusal: &mainstem_exchanges::Refusal, vhost: &str) -> OperationError {
-    use mainstem_exchanges::Refusal as Of;
+    use mainstem_exchanges::Refusal as TopologyRefusal;
     match refusal {
-        Of::NoExchange(name) => {
+        TopologyRefusal::NoExchange(name) => {
             let text = format!("no exchange '{name}' in vhost '{vhost}'");
             OperationError::new(ReplyCode::NOT_FOUND, text)
         }
-        Of::InUse(name) => {
+        TopologyRefusal::InUse(name) => {
             OperationError::precondition(format!("exchange '{name}' in vhost '{vhost}' in use"))
         }
-        Of::Reserved(name) => {
+        TopologyRefusal::Reserved(name) => {
             let text = format!("exchange name '{name}' contains reserved prefix 'amq.*'");
             OperationError::new(ReplyCode::ACCESS_REFUSED, text)
         }
-        Of::Failed(_) | Of::Stale => OperationError::new(ReplyCode::RESOURCE_ERROR, refusal.to_string()),
+        TopologyRefusal::Failed(_) | TopologyRefusal::Stale => {
+            OperationError::new(ReplyCode::RESOURCE_ERROR, refusal.to_string())
+        }
         refusal => OperationError::precondition(refusal.to_string()),
     }
 }

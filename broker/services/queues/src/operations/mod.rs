@@ -14,25 +14,25 @@ use wire_amqp::ReplyCode;
 use self::error::inequivalent;
 pub use self::error::{OperationError, refused};
 use crate::counts::Counts;
-use crate::life::Life;
-use crate::ownership::is_owner_there;
+use crate::lifetime::Lifetime;
+use crate::ownership::is_owner_connected;
 use crate::permissions::{self, Denied};
-use crate::queues::{Backend, QueueError, Wish};
+use crate::queues::{Backend, QueueDeclaration, QueueError};
 
 /// Number and interval of the checks while a closed connection's exclusive queue is being deleted.
-const LOOKS: usize = 40;
-const PAUSE: Duration = Duration::from_millis(25);
+const MAX_POLLS: usize = 40;
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The identity under which a queue operation runs.
 #[derive(Clone)]
-pub struct Asker {
+pub struct QueueRequester {
     pub principal: Principal,
     pub vhost: Box<str>,
     /// The owner ID of the client's exclusive queues.
     pub owner: Box<str>,
 }
 
-impl Asker {
+impl QueueRequester {
     /// Creates the requester for an operator, who owns no exclusive queue.
     pub fn operator(principal: &Principal) -> Self {
         Self {
@@ -54,7 +54,7 @@ impl Asker {
     /// The reply to a failed operation on `name`.
     pub fn refusal(&self, error: &QueueError, name: &str) -> OperationError {
         match error {
-            QueueError::Streams(error) => OperationError::of_queue(error, name, &self.vhost),
+            QueueError::Streams(error) => OperationError::from_queue_error(error, name, &self.vhost),
             QueueError::Inequivalent(differs) => inequivalent(differs, &self.vhost),
             QueueError::Denied(denied) => OperationError::denied(denied, &self.vhost, &self.principal),
             QueueError::Topology(refusal) => refused(refusal, &self.vhost),
@@ -64,31 +64,35 @@ impl Asker {
 
     /// Returns the stream of an existing queue that is not exclusive to another connection. The stream has its consumer.
     pub async fn find(&self, store: &Backend, queue: &str) -> Result<StreamRef, OperationError> {
-        self.get(store, &Wish::named(queue)).await
+        self.get(store, &QueueDeclaration::named(queue)).await
     }
 
     /// The error for an operation that would remove messages from a stream queue.
-    pub fn not_of_logs(&self, what: &str, queue: &str) -> OperationError {
+    pub fn unsupported_by_stream_queue(&self, operation: &str, queue: &str) -> OperationError {
         let text = format!(
-            "{what} not supported by stream queue '{queue}' in vhost '{}'",
+            "{operation} not supported by stream queue '{queue}' in vhost '{}'",
             self.vhost
         );
         OperationError::new(ReplyCode::NOT_IMPLEMENTED, text)
     }
 
-    async fn get(&self, store: &Backend, wish: &Wish) -> Result<StreamRef, OperationError> {
-        for _ in 0..LOOKS {
-            let found = store.queues.queue(&self.principal, wish).await;
-            let found = found.map_err(|error| self.refusal(&error, &wish.name))?;
-            match store.queues.life_of(&found).owner {
+    async fn get(
+        &self,
+        store: &Backend,
+        declaration: &QueueDeclaration,
+    ) -> Result<StreamRef, OperationError> {
+        for _ in 0..MAX_POLLS {
+            let found = store.queues.queue(&self.principal, declaration).await;
+            let found = found.map_err(|error| self.refusal(&error, &declaration.name))?;
+            match store.queues.lifetime_of(&found).owner {
                 Some(owner) if owner == self.owner => return Ok(found),
-                Some(owner) if is_owner_there(self.principal.account(), &owner) => break,
+                Some(owner) if is_owner_connected(self.principal.account(), &owner) => break,
                 // Its owner has disconnected, so the queue is being deleted.
-                Some(_) => tokio::time::sleep(PAUSE).await,
+                Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 None => return Ok(found),
             }
         }
-        Err(OperationError::locked(&wish.name, &self.vhost))
+        Err(OperationError::locked(&declaration.name, &self.vhost))
     }
 }
 
@@ -105,70 +109,97 @@ pub async fn topology(store: &Backend, account: &str) -> Result<Arc<Topology>, O
 
 /// A queue's message and consumer counts, including this client's pending publishes.
 pub async fn counts(store: &Backend, stream: &StreamRef) -> Result<Counts, Error> {
-    store.streams.settle(stream.account(), stream.name()).await;
+    store
+        .streams
+        .await_prior_publishes(stream.account(), stream.name())
+        .await;
     store.queues.counts(stream).await
 }
 
 /// Creates the declared queue, or checks that the existing one is equivalent.
-pub async fn declare_queue(asker: &Asker, store: &Backend, wish: &Wish) -> Result<StreamRef, OperationError> {
-    let stream = asker.get(store, wish).await?;
-    if wish.is_made {
-        let has = store.queues.life_of(&stream);
-        is_equal(&wish.name, &asker.vhost, &wish.life, &has)?;
+pub async fn declare_queue(
+    requester: &QueueRequester,
+    store: &Backend,
+    declaration: &QueueDeclaration,
+) -> Result<StreamRef, OperationError> {
+    let stream = requester.get(store, declaration).await?;
+    if declaration.create_if_missing {
+        let current = store.queues.lifetime_of(&stream);
+        check_equivalent(
+            &declaration.name,
+            &requester.vhost,
+            &declaration.lifetime,
+            &current,
+        )?;
     }
     Ok(stream)
 }
 
 /// Checks that an existing queue's owner, durability and auto-delete flag match the declaration.
-fn is_equal(queue: &str, vhost: &str, wanted: &Life, has: &Life) -> Result<(), OperationError> {
-    if wanted.owner != has.owner {
+fn check_equivalent(
+    queue: &str,
+    vhost: &str,
+    declared: &Lifetime,
+    current: &Lifetime,
+) -> Result<(), OperationError> {
+    if declared.owner != current.owner {
         return Err(OperationError::locked(queue, vhost));
     }
-    let differs = |what, wanted: bool, has: bool| match wanted == has {
+    let differs = |property, declared: bool, current: bool| match declared == current {
         true => Ok(()),
         false => Err(OperationError::precondition(format!(
-            "inequivalent arg '{what}' for queue '{queue}' in vhost '{vhost}': received '{wanted}' but current is '{has}'"
+            "inequivalent arg '{property}' for queue '{queue}' in vhost '{vhost}': received '{declared}' but current is '{current}'"
         ))),
     };
-    differs("durable", !wanted.is_transient, !has.is_transient)?;
-    differs("auto_delete", wanted.is_auto_delete, has.is_auto_delete)
+    differs("durable", !declared.is_transient, !current.is_transient)?;
+    differs("auto_delete", declared.is_auto_delete, current.is_auto_delete)
 }
 
 /// Deletes a queue, optionally only if it is unused or empty. Returns its number of ready messages.
 pub async fn delete_queue(
-    asker: &Asker,
+    requester: &QueueRequester,
     store: &Backend,
     name: &str,
     (if_unused, if_empty): (bool, bool),
 ) -> Result<u64, OperationError> {
-    let wish = Wish::named(name);
-    asker.check(|who| permissions::delete_queue(who, &wish))?;
-    let stream = match asker.find(store, name).await {
+    let declaration = QueueDeclaration::named(name);
+    requester.check(|principal| permissions::delete_queue(principal, &declaration))?;
+    let stream = match requester.find(store, name).await {
         // Deleting a missing queue succeeds.
         Err(refusal) if refusal.code == ReplyCode::NOT_FOUND => return Ok(0),
         found => found?,
     };
-    let refused = |error: Error| OperationError::of_queue(&error, name, &asker.vhost);
+    let refused = |error: Error| OperationError::from_queue_error(&error, name, &requester.vhost);
     let counts = counts(store, &stream).await.map_err(refused)?;
-    let queue = format!("queue '{name}' in vhost '{}'", asker.vhost);
+    let queue = format!("queue '{name}' in vhost '{}'", requester.vhost);
     if if_unused && counts.readers > 0 {
         return Err(OperationError::precondition(format!("{queue} in use")));
     }
     if if_empty && counts.ready > 0 {
         return Err(OperationError::precondition(format!("{queue} is not empty")));
     }
-    let deleted = store.queues.delete(&asker.principal, &wish, &stream).await;
-    deleted.map_err(|error| asker.refusal(&error, name))?;
+    let deleted = store
+        .queues
+        .delete(&requester.principal, &declaration, &stream)
+        .await;
+    deleted.map_err(|error| requester.refusal(&error, name))?;
     Ok(counts.ready)
 }
 
 /// Removes a queue's ready messages, and returns their number.
-pub async fn purge_queue(asker: &Asker, store: &Backend, name: &str) -> Result<u64, OperationError> {
-    let stream = asker.find(store, name).await?;
-    if store.queues.is_log(&stream) {
-        return Err(asker.not_of_logs("queue.purge", name));
+pub async fn purge_queue(
+    requester: &QueueRequester,
+    store: &Backend,
+    name: &str,
+) -> Result<u64, OperationError> {
+    let stream = requester.find(store, name).await?;
+    if store.queues.is_stream_queue(&stream) {
+        return Err(requester.unsupported_by_stream_queue("queue.purge", name));
     }
-    store.streams.settle(stream.account(), stream.name()).await;
-    let purged = store.queues.purge(&asker.principal, &stream).await;
-    purged.map_err(|error| asker.refusal(&error, name))
+    store
+        .streams
+        .await_prior_publishes(stream.account(), stream.name())
+        .await;
+    let purged = store.queues.purge(&requester.principal, &stream).await;
+    purged.map_err(|error| requester.refusal(&error, name))
 }

@@ -7,12 +7,12 @@ mod tests;
 
 use std::fmt;
 
-use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_exchanges::{Destination, Link};
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
 use crate::names::{subject_of, subject_of_exchange};
-use crate::queues::Wish;
+use crate::queues::QueueDeclaration;
 use crate::{delays, topics};
 
 const CONFIGURE: &str = "configure";
@@ -57,47 +57,57 @@ fn require(is_allowed: bool, right: &str, resource: Resource<'_>) -> Decision {
 }
 
 fn on_queue(
-    who: &Principal,
+    principal: &Principal,
     right: &str,
     name: &str,
     may: impl FnOnce(&Principal, &[u8]) -> bool,
 ) -> Decision {
-    let is_allowed = match delays::is_name(name) {
+    let is_allowed = match delays::is_delay_queue_name(name) {
         // Delay queues hold the messages of all exchanges, and route them by their headers.
-        true => right != WRITE && who.has_full_access(),
-        false => !who.is_restricted() || may(who, subject_of(name).as_bytes()),
+        true => right != WRITE && principal.has_full_access(),
+        false => !principal.is_restricted() || may(principal, subject_of(name).as_bytes()),
     };
     require(is_allowed, right, Resource::Queue(name))
 }
 
-fn on_exchange(who: &Principal, right: &str, name: &str, may: fn(&Principal, &[u8]) -> bool) -> Decision {
+fn on_exchange(
+    principal: &Principal,
+    right: &str,
+    name: &str,
+    may: fn(&Principal, &[u8]) -> bool,
+) -> Decision {
     require(
-        !who.is_restricted() || may(who, subject_of_exchange(name).as_bytes()),
+        !principal.is_restricted() || may(principal, subject_of_exchange(name).as_bytes()),
         right,
         Resource::Exchange(name),
     )
 }
 
 /// Checks permission to publish with one routing key. The keys of the default exchange, `""`, are queue names.
-pub fn publish(who: &Principal, exchange: &str, key: &[u8]) -> Decision {
+pub fn publish(principal: &Principal, exchange: &str, key: &[u8]) -> Decision {
     match exchange {
-        "" => on_queue(who, WRITE, &String::from_utf8_lossy(key), Principal::may_publish),
+        "" => on_queue(
+            principal,
+            WRITE,
+            &String::from_utf8_lossy(key),
+            Principal::may_publish,
+        ),
         topics::EXCHANGE => {
             let subject = topics::subject_of(key);
             require(
-                !topics::is_reserved(&subject) && who.may_publish(&subject),
+                !topics::is_reserved(&subject) && principal.may_publish(&subject),
                 WRITE,
                 Resource::Topic(key),
             )
         }
-        _ => on_exchange(who, WRITE, exchange, Principal::may_publish),
+        _ => on_exchange(principal, WRITE, exchange, Principal::may_publish),
     }
 }
 
 /// Checks permission to respond by direct reply-to. The address cannot be guessed, so only deny rules apply.
-pub fn reply(who: &Principal, subject: &[u8]) -> Decision {
+pub fn reply(principal: &Principal, subject: &[u8]) -> Decision {
     require(
-        !who.denies_publish(subject),
+        !principal.denies_publish(subject),
         WRITE,
         Resource::Exchange("amq.default"),
     )
@@ -105,110 +115,117 @@ pub fn reply(who: &Principal, subject: &[u8]) -> Decision {
 
 /// Checks permission to have the broker publish with any routing key. A binding key is no restriction, because a `CC` key can
 /// match it.
-fn forward(who: &Principal, exchange: &str) -> Decision {
+fn forward(principal: &Principal, exchange: &str) -> Decision {
     let (filter, what) = match exchange {
         "" => (ALL_QUEUES, "all queues"),
         topics::EXCHANGE => (&b">"[..], "all topics in exchange 'amq.topic'"),
-        _ => return publish(who, exchange, b""),
+        _ => return publish(principal, exchange, b""),
     };
     require(
-        who.may_publish_all(filter, Reach::Topics),
+        principal.may_publish_all(filter, WildcardScope::Topics),
         WRITE,
         Resource::Other(what),
     )
 }
 
 /// Checks permission to get or purge messages.
-pub fn read_queue(who: &Principal, name: &str) -> Decision {
-    on_queue(who, READ, name, Principal::may_receive)
+pub fn read_queue(principal: &Principal, name: &str) -> Decision {
+    on_queue(principal, READ, name, Principal::may_receive)
 }
 
 /// Checks permission to have a queue collect topics. A queue has many readers, so denied subjects cannot be filtered out on
 /// delivery.
-pub(crate) fn collect(who: &Principal, filter: &[u8]) -> Decision {
+pub(crate) fn collect(principal: &Principal, filter: &[u8]) -> Decision {
     require(
-        !filter.starts_with(b"$") && who.may_receive_all(filter, Reach::Topics),
+        !filter.starts_with(b"$") && principal.may_receive_all(filter, WildcardScope::Topics),
         READ,
         Resource::Topic(filter),
     )
 }
 
 /// Checks permission to consume from a queue that already collects the topics in `collected`.
-pub(crate) fn consume(who: &Principal, wish: &Wish, collected: &[Vec<u8>]) -> Decision {
-    wish.topics.iter().try_for_each(|filter| collect(who, filter))?;
+pub(crate) fn consume(
+    principal: &Principal,
+    declaration: &QueueDeclaration,
+    collected: &[Vec<u8>],
+) -> Decision {
+    declaration
+        .topics
+        .iter()
+        .try_for_each(|filter| collect(principal, filter))?;
     for filter in collected {
         require(
-            !who.denies_any(filter, Reach::Topics),
+            !principal.denies_any(filter, WildcardScope::Topics),
             READ,
             Resource::Topic(filter),
         )?;
     }
-    if let Some((exchange, key)) = &wish.binding {
-        read_exchange(who, exchange, key.as_bytes())?;
+    if let Some((exchange, key)) = &declaration.binding {
+        read_exchange(principal, exchange, key.as_bytes())?;
     }
-    match (wish.is_implicit, &wish.life.owner) {
-        (false, _) => read_queue(who, &wish.name),
-        (true, None) => on_queue(who, READ, &wish.name, |who, queue| {
-            !who.denies_any(queue, Reach::All)
+    match (declaration.is_implicit, &declaration.lifetime.owner) {
+        (false, _) => read_queue(principal, &declaration.name),
+        (true, None) => on_queue(principal, READ, &declaration.name, |principal, queue| {
+            !principal.denies_any(queue, WildcardScope::All)
         }),
         (true, Some(_)) => Ok(()),
     }
 }
 
-pub fn declare_queue(who: &Principal, wish: &Wish) -> Decision {
-    let may = if wish.is_implicit {
+pub fn declare_queue(principal: &Principal, declaration: &QueueDeclaration) -> Decision {
+    let may = if declaration.is_implicit {
         Principal::may_configure
     } else {
         Principal::may_declare
     };
-    on_queue(who, CONFIGURE, &wish.name, may)?;
-    wish.arguments
-        .as_ref()
-        .map_or(Ok(()), |arguments| dead_letter(who, &wish.name, arguments))
+    on_queue(principal, CONFIGURE, &declaration.name, may)?;
+    declaration.arguments.as_ref().map_or(Ok(()), |arguments| {
+        dead_letter(principal, &declaration.name, arguments)
+    })
 }
 
 /// Any user who could create a subscription's own queue may also delete it.
-pub fn delete_queue(who: &Principal, wish: &Wish) -> Decision {
-    match wish.is_implicit || !wish.topics.is_empty() {
-        true => consume(who, wish, &[]).and_then(|()| declare_queue(who, wish)),
-        false => on_queue(who, CONFIGURE, &wish.name, Principal::may_manage),
+pub fn delete_queue(principal: &Principal, declaration: &QueueDeclaration) -> Decision {
+    match declaration.is_implicit || !declaration.topics.is_empty() {
+        true => consume(principal, declaration, &[]).and_then(|()| declare_queue(principal, declaration)),
+        false => on_queue(principal, CONFIGURE, &declaration.name, Principal::may_manage),
     }
 }
 
-pub(crate) fn dead_letter(who: &Principal, queue: &str, arguments: &Arguments) -> Decision {
+pub(crate) fn dead_letter(principal: &Principal, queue: &str, arguments: &Arguments) -> Decision {
     let Some(exchange) = arguments.text(DEAD_LETTER_EXCHANGE) else {
         return Ok(());
     };
-    read_queue(who, queue)?;
+    read_queue(principal, queue)?;
     match arguments.text(DEAD_LETTER_ROUTING_KEY) {
-        Some(key) => publish(who, &exchange, key.as_bytes()),
-        None => forward(who, &exchange),
+        Some(key) => publish(principal, &exchange, key.as_bytes()),
+        None => forward(principal, &exchange),
     }
 }
 
 /// Whether a deny rule covers the queue or the topic that a routing key selects.
-pub(crate) fn denies_key(who: &Principal, exchange: &str, key: &str) -> bool {
+pub(crate) fn denies_key(principal: &Principal, exchange: &str, key: &str) -> bool {
     match exchange {
-        "" => who.denies_publish(subject_of(key).as_bytes()),
-        topics::EXCHANGE => who.denies_publish(&topics::subject_of(key.as_bytes())),
+        "" => principal.denies_publish(subject_of(key).as_bytes()),
+        topics::EXCHANGE => principal.denies_publish(&topics::subject_of(key.as_bytes())),
         _ => false,
     }
 }
 
 /// A policy can match any queue, and can uncover or complete a dead-letter setting that leads anywhere.
-pub fn change_policies(who: &Principal) -> Decision {
+pub fn change_policies(principal: &Principal) -> Decision {
     require(
-        who.has_full_access(),
+        principal.has_full_access(),
         CONFIGURE,
         Resource::Other("all queues, exchanges and topics"),
     )
 }
 
-pub fn declare_exchange(who: &Principal, name: &str, alternate: Option<&str>) -> Decision {
-    on_exchange(who, CONFIGURE, name, Principal::may_declare)?;
+pub fn declare_exchange(principal: &Principal, name: &str, alternate: Option<&str>) -> Decision {
+    on_exchange(principal, CONFIGURE, name, Principal::may_declare)?;
     let Some(alternate) = alternate else { return Ok(()) };
     bind(
-        who,
+        principal,
         Link {
             source: name,
             destination: Destination::Exchange(alternate),
@@ -217,52 +234,52 @@ pub fn declare_exchange(who: &Principal, name: &str, alternate: Option<&str>) ->
     )
 }
 
-pub fn delete_exchange(who: &Principal, name: &str) -> Decision {
-    on_exchange(who, CONFIGURE, name, Principal::may_manage)
+pub fn delete_exchange(principal: &Principal, name: &str) -> Decision {
+    on_exchange(principal, CONFIGURE, name, Principal::may_manage)
 }
 
 /// Checks permission to create a binding or an alternate exchange, and to keep it active.
-pub fn bind(who: &Principal, link: Link<'_>) -> Decision {
-    read_exchange(who, link.source, link.key.unwrap_or(b"#"))?;
-    bind_to(who, link.destination)
+pub fn bind(principal: &Principal, link: Link<'_>) -> Decision {
+    read_exchange(principal, link.source, link.key.unwrap_or(b"#"))?;
+    bind_to(principal, link.destination)
 }
 
 /// Unlike [`bind`], this allows a key that overlaps a deny rule, so that its owner can remove a suspended binding.
-pub fn unbind(who: &Principal, link: Link<'_>) -> Decision {
+pub fn unbind(principal: &Principal, link: Link<'_>) -> Decision {
     let (topics::EXCHANGE, Some(key)) = (link.source, link.key) else {
-        return bind(who, link);
+        return bind(principal, link);
     };
     require(
         topics::filters_of(key)
             .iter()
-            .all(|filter| who.may_subscribe(filter, None)),
+            .all(|filter| principal.may_subscribe(filter, None)),
         READ,
         Resource::Topic(key),
     )?;
-    bind_to(who, link.destination)
+    bind_to(principal, link.destination)
 }
 
-fn read_exchange(who: &Principal, exchange: &str, key: &[u8]) -> Decision {
+fn read_exchange(principal: &Principal, exchange: &str, key: &[u8]) -> Decision {
     if exchange != topics::EXCHANGE {
-        return on_exchange(who, READ, exchange, Principal::may_receive);
+        return on_exchange(principal, READ, exchange, Principal::may_receive);
     }
     require(
         topics::filters_of(key)
             .iter()
-            .all(|filter| collect(who, filter).is_ok()),
+            .all(|filter| collect(principal, filter).is_ok()),
         READ,
         Resource::Topic(key),
     )
 }
 
-fn bind_to(who: &Principal, destination: Destination<'_>) -> Decision {
+fn bind_to(principal: &Principal, destination: Destination<'_>) -> Decision {
     match destination {
         // `.bind` is RabbitMQ's write permission on a queue, which does not include publishing to it.
-        Destination::Queue(name) => on_queue(who, WRITE, name, |who, queue| {
-            who.may_publish(queue) || who.may_publish(&[queue, b".bind"].concat())
+        Destination::Queue(name) => on_queue(principal, WRITE, name, |principal, queue| {
+            principal.may_publish(queue) || principal.may_publish(&[queue, b".bind"].concat())
         }),
         // No exchange routes to the default exchange.
         Destination::Exchange("") => Ok(()),
-        Destination::Exchange(name) => forward(who, name),
+        Destination::Exchange(name) => forward(principal, name),
     }
 }

@@ -54,7 +54,7 @@ fn dead_letters_need_permission_for_all_they_can_reach() {
         let given = [(DEAD_LETTER_EXCHANGE, exchange)]
             .into_iter()
             .chain(key.map(|key| (DEAD_LETTER_ROUTING_KEY, key)));
-        let arguments = Arguments::of_headers(given).unwrap().unwrap();
+        let arguments = Arguments::from_headers(given).unwrap().unwrap();
         assert_eq!(
             dead_letter(&user(rules, ">", ">"), "q", &arguments).is_ok(),
             expected,
@@ -65,27 +65,27 @@ fn dead_letters_need_permission_for_all_they_can_reach() {
 
 #[test]
 fn links_of_amq_topic_must_not_overlap_a_deny_rule() {
-    let who = user("> -hr.pay", "> -hr.pay", ">");
+    let principal = user("> -hr.pay", "> -hr.pay", ">");
     for to in [Destination::Queue("q"), Destination::Exchange("x")] {
         for key in ["#", "*.pay", "hr.#", "#.pay", "hr.pay.#", "$SYS.#"] {
-            assert!(bind(&who, link("amq.topic", to, key)).is_err(), "{key}");
+            assert!(bind(&principal, link("amq.topic", to, key)).is_err(), "{key}");
         }
-        assert!(bind(&who, link("amq.topic", to, "news.#")).is_ok());
-        assert!(unbind(&who, link("amq.topic", to, "#")).is_ok());
+        assert!(bind(&principal, link("amq.topic", to, "news.#")).is_ok());
+        assert!(unbind(&principal, link("amq.topic", to, "#")).is_ok());
         assert!(bind(&user(">", "> -$SYS.>", ">"), link("amq.topic", to, "#")).is_ok());
     }
-    assert!(bind(&who, link("x", Destination::Exchange("amq.topic"), "news")).is_err());
-    assert!(declare_exchange(&who, "x", Some("amq.topic")).is_err());
-    assert!(declare_exchange(&who, "x", Some("y")).is_ok());
+    assert!(bind(&principal, link("x", Destination::Exchange("amq.topic"), "news")).is_err());
+    assert!(declare_exchange(&principal, "x", Some("amq.topic")).is_err());
+    assert!(declare_exchange(&principal, "x", Some("y")).is_ok());
 }
 
 #[test]
 fn rabbitmq_rights_are_independent() {
-    let (who, queue) = (user(">", ">", ""), Wish::named("q"));
-    assert!(declare_queue(&who, &queue).is_err() && delete_queue(&who, &queue).is_err());
-    assert!(declare_exchange(&who, "x", None).is_err() && delete_exchange(&who, "x").is_err());
-    assert!(change_policies(&who).is_err());
-    let who = user("$QUEUE.q.bind", ">", "");
-    assert!(bind(&who, link("x", Destination::Queue("q"), "")).is_ok());
-    assert!(publish(&who, "", b"q").is_err());
+    let (principal, queue) = (user(">", ">", ""), QueueDeclaration::named("q"));
+    assert!(declare_queue(&principal, &queue).is_err() && delete_queue(&principal, &queue).is_err());
+    assert!(declare_exchange(&principal, "x", None).is_err() && delete_exchange(&principal, "x").is_err());
+    assert!(change_policies(&principal).is_err());
+    let principal = user("$QUEUE.q.bind", ">", "");
+    assert!(bind(&principal, link("x", Destination::Queue("q"), "")).is_ok());
+    assert!(publish(&principal, "", b"q").is_err());
 }

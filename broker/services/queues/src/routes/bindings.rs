@@ -9,7 +9,7 @@ use mainstem_core::account::Account;
 use mainstem_core::address;
 use mainstem_exchanges::{TopicChange, Topology};
 use mainstem_message::amqp::Stored;
-use mainstem_routing::{BoxFuture, Destination, Message, Source, Target};
+use mainstem_routing::{BoxFuture, Destination, Message, RouteSource, Target};
 use mainstem_streams::{Error, StreamRef, Streams};
 use parking_lot::Mutex;
 use wire_amqp::Properties;
@@ -169,7 +169,7 @@ impl Destination for Bindings {
     }
 }
 
-impl Source for Bindings {
+impl RouteSource for Bindings {
     fn is_loaded(&self) -> bool {
         self.service
             .get()

@@ -101,7 +101,7 @@ impl Queues {
             let subscription = Subscription {
                 queues: Arc::downgrade(self),
                 queue: stream.clone(),
-                prefix: names::topics_of(stream),
+                prefix: names::topic_prefix_of(stream),
             };
             self.routes(stream.account())
                 .set(&key(), filters.collect(), Arc::new(subscription));

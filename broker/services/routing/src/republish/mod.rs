@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use mainstem_core::auth::{Access, Principal, Reach};
+use mainstem_core::auth::{Access, Principal, WildcardScope};
 use mainstem_core::subject::is_valid_literal;
 use mainstem_record::headers;
 use mainstem_streams::command::{SourceSeq, StreamId};
@@ -77,14 +77,14 @@ impl Republisher {
 
     /// Runs one pump per republishing stream that this node leads, until the future is dropped.
     pub async fn run(self: Arc<Self>, streams: Arc<Streams>) {
-        let (mut leads, mut reloads) = (streams.lead_changes(), self.access.reloads());
+        let (mut leader_changes, mut reloads) = (streams.leadership_changes(), self.access.reloads());
         let (mut tasks, mut running) = (JoinSet::new(), HashMap::<StreamId, AbortHandle>::default());
         loop {
             let mut obsolete = std::mem::take(&mut running);
             for stream in self
                 .refresh()
                 .into_iter()
-                .filter(|stream| streams.lead_of(stream).is_some())
+                .filter(|stream| streams.leadership_of(stream).is_some())
             {
                 let id = stream.id();
                 let pump = || Pump::new(&self, &streams, stream);
@@ -97,7 +97,7 @@ impl Republisher {
             while tasks.try_join_next().is_some() {}
             tokio::select! {
                 () = self.changed.notified() => {}
-                Ok(()) = leads.changed() => {}
+                Ok(()) = leader_changes.changed() => {}
                 Ok(()) = reloads.changed() => {}
             }
         }
@@ -154,7 +154,9 @@ fn refusal(
     if !is_valid_literal(destination) || !is_republish_target(destination) {
         return Some("its destination is reserved");
     }
-    if owner.is_some_and(|owner| !owner.may_publish(destination) || owner.denies_any(subject, Reach::All)) {
+    if owner
+        .is_some_and(|owner| !owner.may_publish(destination) || owner.denies_any(subject, WildcardScope::All))
+    {
         return Some("the stream's owner lacks permission");
     }
     None

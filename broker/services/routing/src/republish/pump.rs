@@ -177,9 +177,9 @@ impl Pump {
         if retry.error == Some(Error::TooManyRequests) {
             let upstream = self.streams.upstream(&self.stream);
             if upstream.contains(&self.stream.id())
-                && let Some(level) = self.streams.level_6().await?
+                && let Some(format) = self.streams.require_format_6().await?
             {
-                forwarder.set_cycle(level, upstream);
+                forwarder.set_cycle(format, upstream);
             }
         }
         while self.progress().is_stalled() {
@@ -195,9 +195,13 @@ impl Pump {
     }
 
     async fn forwarder(&self) -> Result<Forwarder, Error> {
-        let level = self.streams.level_4().await?.ok_or(Error::NotAvailable)?;
+        let format = self
+            .streams
+            .require_format_4()
+            .await?
+            .ok_or(Error::NotAvailable)?;
         let routes = self.republisher.router.routes(self.stream.account());
-        Ok(Forwarder::new(routes, self.stream.id(), level).republishing(&self.streams))
+        Ok(Forwarder::new(routes, self.stream.id(), format).republishing(&self.streams))
     }
 
     /// Waits for outbox messages after a sequence. Each is authorized separately, so that a denied one does not block the
@@ -221,7 +225,7 @@ impl Pump {
                 if is_log_due(&mut retry.refusal_logged) {
                     tracing::warn!(?stream, seq = message.seq, "message is not republished: {reason}");
                 }
-            } else if Cycle::rounds(stream.name(), &message.headers) >= MAX_ROUNDS {
+            } else if Cycle::republish_count(stream.name(), &message.headers) >= MAX_ROUNDS {
                 batch.cycling.push(SourceSeq {
                     seq: message.seq,
                     stored_ns: message.timestamp_ns,
@@ -254,10 +258,10 @@ impl Pump {
         }
         if progress.live != recorded.live
             && progress.live.seq > progress.completed()
-            && let Some(level) = self.streams.level_6().await?
+            && let Some(format) = self.streams.require_format_6().await?
         {
             self.streams
-                .set_mark(level, &self.stream, LIVE_MARK, progress.live)
+                .set_mark(format, &self.stream, LIVE_MARK, progress.live)
                 .await?;
         }
         *recorded = progress;

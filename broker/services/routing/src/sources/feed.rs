@@ -11,7 +11,7 @@ use mainstem_record::{Native, Record};
 use mainstem_streams::command::{Conditions, Cycle, Import, Link, Publish, SourceSeq};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource};
 use mainstem_streams::matching::Filters;
-use mainstem_streams::{Error, Lead, Level5, Level6, StoreBatch, StoredMessage, StreamRef, Streams};
+use mainstem_streams::{Error, Format5, Format6, Leadership, StoreBatch, StoredMessage, StreamRef, Streams};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
@@ -55,16 +55,16 @@ pub(super) struct Feed {
     pub(super) source: StreamSource,
     pub(super) origin: StreamRef,
     pub(super) origin_config: Arc<StreamConfig>,
-    pub(super) lead: Option<Lead>,
+    pub(super) lead: Option<Leadership>,
     pub(super) state: watch::Sender<State>,
     pub(super) restart: Notify,
 }
 
 /// One copying attempt, which lasts until the first error. The next attempt resumes from the destination's position.
 struct Session {
-    level: Level5,
+    format: Format5,
     /// Set if the destination republishes into a cycle with the origin, and a full outbox has stopped the feed.
-    cycle: Option<Level6>,
+    cycle: Option<Format6>,
     owner: Option<Principal>,
     filters: Arc<Filters>,
     /// The origin's consumer for which copied messages are acknowledged.
@@ -82,12 +82,12 @@ impl Feed {
                 biased;
                 _ = reloads.changed() => {}
                 () = self.restart.notified() => {}
-                () = self.keep_copying(&service) => {}
+                () = self.copy_with_retries(&service) => {}
             }
         }
     }
 
-    async fn keep_copying(&self, service: &Service) {
+    async fn copy_with_retries(&self, service: &Service) {
         let (mut backoff, mut logged, mut position) = (MIN_BACKOFF, None::<Instant>, None);
         loop {
             let Err(fault) = self.copy(service).await;
@@ -119,7 +119,7 @@ impl Feed {
 
     async fn copy(&self, service: &Service) -> Result<Infallible, Fault> {
         let (streams, origin) = (&*service.streams, &self.origin);
-        let mut session = self.begin(service).await?;
+        let mut session = self.start_session(service).await?;
         let mut tail = streams
             .tail(origin.account(), origin.name(), session.start_seq)?
             .matching(Arc::clone(&session.filters));
@@ -127,14 +127,14 @@ impl Feed {
         if !tail.has_next().await? {
             self.state.send_modify(|state| state.fault = None);
         }
-        let (mut in_flight, mut most) = (FuturesOrdered::new(), MIN_BATCH);
+        let (mut in_flight, mut batch_size) = (FuturesOrdered::new(), MIN_BATCH);
         let mut stop: Option<Fault> = None;
         loop {
             if let Some(fault) = stop.take_if(|_| in_flight.is_empty()) {
                 return Err(fault);
             }
-            let has_room =
-                stop.is_none() && in_flight.len() < if most == MAX_BATCH { MAX_IN_FLIGHT } else { 1 };
+            let has_capacity =
+                stop.is_none() && in_flight.len() < if batch_size == MAX_BATCH { MAX_IN_FLIGHT } else { 1 };
             let readable = async {
                 tail.readable().await?;
                 service
@@ -148,15 +148,15 @@ impl Feed {
                 biased;
                 Some((refusals, last_seq, _)) = in_flight.next() => {
                     self.complete(service, &session, refusals, last_seq).await?;
-                    most = MAX_BATCH.min(4 * most);
+                    batch_size = MAX_BATCH.min(4 * batch_size);
                 }
-                permit = readable, if has_room => {
-                    let (permit, messages) = (permit?, tail.try_next(most).await?);
+                permit = readable, if has_capacity => {
+                    let (permit, messages) = (permit?, tail.try_next(batch_size).await?);
                     self.check_current(streams)?;
                     let (mut batch, before) = (StoreBatch::new(&self.destination), session.previous);
                     stop = self.encode(&mut session, &messages, &mut batch).err();
                     if session.previous != before {
-                        let (stored, last_seq) = (batch.store(session.level), session.previous.seq);
+                        let (stored, last_seq) = (batch.store(session.format), session.previous.seq);
                         in_flight.push_back(async move { (stored.await, last_seq, permit) });
                     }
                     tokio::task::yield_now().await;
@@ -177,7 +177,7 @@ impl Feed {
         }
     }
 
-    fn consumes(&self) -> bool {
+    fn consumes_origin(&self) -> bool {
         self.origin_config.retention != Retention::Limits
     }
 
@@ -188,12 +188,12 @@ impl Feed {
         let account = service.sources.node.accounts.get_or_create(self.origin.account());
         let owner = service.sources.access.owner(user, &account, None);
         owner
-            .filter(|owner| rules::may_request(owner, &self.source, self.consumes()))
+            .filter(|owner| rules::may_request(owner, &self.source, self.consumes_origin()))
             .map(Some)
             .ok_or(Fault::Forbidden)
     }
 
-    async fn begin(&self, service: &Service) -> Result<Session, Fault> {
+    async fn start_session(&self, service: &Service) -> Result<Session, Fault> {
         let (streams, origin) = (&*service.streams, &self.origin);
         if self.config.sealed {
             return Err(Fault::Paused("the stream is sealed"));
@@ -201,9 +201,9 @@ impl Feed {
         if self.config.is_importing() || self.origin_config.is_importing() {
             return Err(Fault::Paused("a migration is in progress"));
         }
-        let (owner, level) = (
+        let (owner, format) = (
             self.owner(service)?,
-            streams.level_5().await?.ok_or(Error::NotAvailable)?,
+            streams.require_format_5().await?.ok_or(Error::NotAvailable)?,
         );
         let source = self
             .config
@@ -220,21 +220,22 @@ impl Feed {
             if config.ack_policy != AckPolicy::FlowControl {
                 return Err(Fault::AckPolicy);
             }
-            if source.is_none() && self.consumes() && self.would_skip(streams, previous, floor).await? {
+            if source.is_none() && self.consumes_origin() && self.would_skip(streams, previous, floor).await?
+            {
                 return Err(Fault::Paused(
                     "the origin was created again: create the mirror again too",
                 ));
             }
             (start_seq, filters) = (start_seq.max(floor + 1), Filters::new(config.filters()));
             consumer = Some(named.name.to_string());
-        } else if self.consumes() {
+        } else if self.consumes_origin() {
             let name = consumer.insert(rules::hold_name(&self.config, &self.source));
             let hold = ConsumerConfig::hold(
                 name,
                 &self.config.name,
                 rules::filters(&self.source).into_iter().map(Box::from).collect(),
             );
-            streams.create_hold(level, origin, hold, start_seq).await?;
+            streams.create_hold(format, origin, hold, start_seq).await?;
         }
         if let Some(consumer) = &consumer {
             streams
@@ -242,7 +243,7 @@ impl Feed {
                 .await?;
         }
         if source.is_none()
-            && (previous.seq + 1..=streams.ends(origin.account(), origin.name())?.last_seq)
+            && (previous.seq + 1..=streams.bounds(origin.account(), origin.name())?.last_seq)
                 .contains(&(start_seq - 1))
         {
             let mut gap = StoreBatch::new(&self.destination);
@@ -252,13 +253,13 @@ impl Feed {
                 seq: start_seq - 1,
                 ..Import::default()
             });
-            gap.store(level).await?.pop().map_or(Ok(()), Err)?;
+            gap.store(format).await?.pop().map_or(Ok(()), Err)?;
         }
         let filters = Arc::new(filters);
         self.state
             .send_modify(|state| state.backlog = Some((Arc::clone(&filters), start_seq)));
         Ok(Session {
-            level,
+            format,
             cycle: self.cycle(streams).await?,
             owner,
             filters,
@@ -268,13 +269,16 @@ impl Feed {
         })
     }
 
-    async fn cycle(&self, streams: &Streams) -> Result<Option<Level6>, Error> {
+    async fn cycle(&self, streams: &Streams) -> Result<Option<Format6>, Error> {
         let was_refused = matches!(
             self.state.borrow().fault,
             Some((Fault::Streams(Error::TooManyRequests), _))
         );
-        if was_refused && self.consumes() && streams.upstream(&self.origin).contains(&self.destination.id()) {
-            return streams.level_6().await;
+        if was_refused
+            && self.consumes_origin()
+            && streams.upstream(&self.origin).contains(&self.destination.id())
+        {
+            return streams.require_format_6().await;
         }
         Ok(None)
     }
@@ -285,7 +289,7 @@ impl Feed {
         let newer = streams
             .seq_at(account, name, previous.stored_ns.saturating_add(1))
             .await?;
-        let first = newer.max(floor + 1).max(streams.ends(account, name)?.start_seq);
+        let first = newer.max(floor + 1).max(streams.bounds(account, name)?.start_seq);
         Ok(previous.stored_ns > 0 && first <= previous.seq)
     }
 
@@ -301,7 +305,7 @@ impl Feed {
                 .await?
                 .min(previous.seq.saturating_add(1)),
         };
-        Ok(start_seq.max(streams.ends(account, name)?.start_seq).max(1))
+        Ok(start_seq.max(streams.bounds(account, name)?.start_seq).max(1))
     }
 
     /// Stops at the first message that must not be copied.
@@ -351,12 +355,12 @@ impl Feed {
                 ..Native::default()
             };
             // Skipping it would remove the only copy.
-            if self.consumes() && !self.fits(&native) {
+            if self.consumes_origin() && !self.fits(&native) {
                 return Err(Fault::TooLarge(seq));
             }
             let conditions = Conditions {
-                cycle: session.cycle.map_or(Cycle::None, |level| {
-                    Cycle::of(level, &self.config.name, &message.headers)
+                cycle: session.cycle.map_or(Cycle::None, |format| {
+                    Cycle::classify(format, &self.config.name, &message.headers)
                 }),
                 ..rules::conditions(&self.config, &message.headers)
             };

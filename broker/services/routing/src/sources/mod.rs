@@ -30,7 +30,7 @@ pub use self::rules::{filters, hold_name, imported_conditions, may_request, sour
 use crate::failures::Failures;
 
 /// Maximum batches in flight per node, of about 512 KiB each.
-const NODE_BATCHES: usize = 128;
+const MAX_NODE_BATCHES: usize = 128;
 
 type Destination = (StreamRef, Arc<StreamConfig>);
 /// Keyed by destination and [`source_id`].
@@ -72,7 +72,7 @@ impl Sources {
             changed: Notify::new(),
             holds_changed: Notify::new(),
             feeds: watch::Sender::default(),
-            batches: Semaphore::new(NODE_BATCHES),
+            batches: Semaphore::new(MAX_NODE_BATCHES),
             skipped: Failures::default(),
             running: Mutex::default(),
         })
@@ -83,8 +83,8 @@ impl Sources {
             sources: Arc::clone(self),
             streams: Arc::clone(streams),
         });
-        streams.serve_call(&service, Service::answer_position);
-        streams.serve_call(&service, Service::answer_status);
+        streams.serve_call(&service, Service::handle_position_request);
+        streams.serve_call(&service, Service::handle_status_request);
         let task = runtime.spawn(Arc::clone(&service).run());
         *self.running.lock() = Some((service, task.abort_handle()));
     }

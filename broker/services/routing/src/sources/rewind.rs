@@ -45,11 +45,11 @@ pub async fn rewind_added(streams: &Streams, account: &str, config: &StreamConfi
             .unwrap_or_default();
         if position != mark {
             let reason = "restarting a source needs data format 6: upgrade all nodes first";
-            let level = streams
-                .level_6()
+            let format = streams
+                .require_format_6()
                 .await?
                 .ok_or(Error::InvalidStream(reason.into()))?;
-            streams.set_mark(level, &stream, id, position).await?;
+            streams.set_mark(format, &stream, id, position).await?;
         }
     }
     Ok(())
@@ -69,7 +69,7 @@ async fn last_copy(
     config: &StreamConfig,
     source: StreamId,
 ) -> Result<Option<u64>, Error> {
-    let ends = streams.ends(stream.account(), stream.name())?;
+    let ends = streams.bounds(stream.account(), stream.name())?;
     let mut last = ends.last_seq;
     let mut window = FIRST_WINDOW;
     let mut found = None;

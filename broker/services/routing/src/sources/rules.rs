@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_record::headers::{self, Builder};
 use mainstem_streams::command::{Conditions, Link, Rollup, SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, StreamSource, SubjectTransform};
@@ -62,7 +62,7 @@ pub(super) fn selection(source: &StreamSource) -> String {
 pub fn may_request(principal: &Principal, source: &StreamSource, consumes: bool) -> bool {
     let may_rename = |transform: &SubjectTransform| {
         transform.dest().is_empty()
-            || principal.may_publish_all(transform.output_filter().as_bytes(), Reach::All)
+            || principal.may_publish_all(transform.output_filter().as_bytes(), WildcardScope::All)
     };
     if !source.subject_transforms.iter().all(may_rename) {
         return false;
@@ -140,11 +140,11 @@ pub fn imported_conditions<'a>(config: &StreamConfig, block: &'a [u8], stored_ns
         let (name, seq) = (fields.next()?, fields.next()?.parse().ok()?);
         // Before nats-server 2.10, the header ended here.
         let selected = fields.take(2).collect::<Vec<_>>().join(" ");
-        let is_it = |source: &&StreamSource| {
+        let is_match = |source: &&StreamSource| {
             name.split(":C=").next() == Some(&*source.name)
                 && (selected.is_empty() || selected == selection(source))
         };
-        let mut matching = config.sources.iter().filter(is_it);
+        let mut matching = config.sources.iter().filter(is_match);
         let source = source_id(matching.next().filter(|_| matching.next().is_none())?);
         Some(Link {
             source,

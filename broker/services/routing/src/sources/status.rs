@@ -8,7 +8,7 @@ use mainstem_rpc::Call;
 use mainstem_rpc::sources::{PositionRequest, PositionResponse, Problem, Status, StatusRequest};
 use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, StreamSource};
-use mainstem_streams::{Error, Place, StreamRef};
+use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use tokio::time::timeout;
 
 use super::feed::{Fault, Feed};
@@ -59,12 +59,12 @@ impl Sources {
             .lock()
             .as_ref()
             .map(|(service, _)| Arc::clone(service));
-        let ask = async {
+        let request = async {
             let service = service.ok_or(Error::NotAvailable)?;
             let destination = service.streams.find(account, stream)?;
             service.status(&destination, source, false).await
         };
-        let status = timeout(STATUS_TIMEOUT, ask)
+        let status = timeout(STATUS_TIMEOUT, request)
             .await
             .unwrap_or(Err(Error::NotAvailable));
         status.unwrap_or_else(|error| failed(&error.into()))
@@ -87,17 +87,21 @@ fn failed(fault: &Fault) -> Status {
 
 impl Service {
     /// Sends a request to the stream's leader. Returns `None` if that is this node.
-    async fn ask_leader<C: Call>(
+    async fn call_leader<C: Call>(
         &self,
         stream: &StreamRef,
         request: &C,
     ) -> Result<Option<C::Response>, Error> {
-        match self.streams.place_when_led(stream).await {
-            Place::Here => Ok(None),
-            Place::Nowhere => Err(Error::NotAvailable),
-            Place::There(node) => {
-                let level = self.streams.level_4().await?.ok_or(Error::NotAvailable)?;
-                let response = self.streams.call(level, node, request).await;
+        match self.streams.await_leader_location(stream).await {
+            LeaderLocation::Local => Ok(None),
+            LeaderLocation::Unknown => Err(Error::NotAvailable),
+            LeaderLocation::Remote(node) => {
+                let format = self
+                    .streams
+                    .require_format_4()
+                    .await?
+                    .ok_or(Error::NotAvailable)?;
+                let response = self.streams.call(format, node, request).await;
                 response
                     .map(Some)
                     .inspect_err(|_| self.streams.forget_leader(stream.account(), stream.name(), node))
@@ -114,13 +118,13 @@ impl Service {
             destination: destination.id().0,
             source: source.map(|id| id.0),
         };
-        match self.ask_leader(destination, &request).await? {
+        match self.call_leader(destination, &request).await? {
             Some(PositionResponse { seq, stored_ns }) => Ok(SourceSeq { seq, stored_ns }),
             None => self.streams.source_position(destination, source).await,
         }
     }
 
-    pub(super) async fn answer_position(
+    pub(super) async fn handle_position_request(
         self: Arc<Self>,
         request: PositionRequest,
     ) -> Option<PositionResponse> {
@@ -145,21 +149,21 @@ impl Service {
             source: source_id(source).0,
             restart,
         };
-        match self.ask_leader(&origin, &request).await? {
+        match self.call_leader(&origin, &request).await? {
             Some(status) => Ok(status),
             None => Arc::clone(self)
-                .answer_status(request)
+                .handle_status_request(request)
                 .await
                 .ok_or(Error::NotAvailable),
         }
     }
 
-    pub(super) async fn answer_status(self: Arc<Self>, request: StatusRequest) -> Option<Status> {
+    pub(super) async fn handle_status_request(self: Arc<Self>, request: StatusRequest) -> Option<Status> {
         let (key, mut feeds) = (
             (StreamId(request.destination), StreamId(request.source)),
             self.sources.feeds.subscribe(),
         );
-        let answer = async {
+        let response = async {
             let is_running = |feeds: &Feeds| {
                 feeds
                     .get(&key)
@@ -171,7 +175,7 @@ impl Service {
             }
             self.describe(&feed).await
         };
-        timeout(STATUS_TIMEOUT, answer).await.ok()?
+        timeout(STATUS_TIMEOUT, response).await.ok()?
     }
 
     async fn describe(&self, feed: &Feed) -> Option<Status> {
@@ -195,7 +199,7 @@ impl Service {
         };
         let last_seq = self
             .streams
-            .ends(feed.origin.account(), feed.origin.name())
+            .bounds(feed.origin.account(), feed.origin.name())
             .ok()?
             .last_seq;
         if feed.config.mirror.is_some() && *next_seq > feed.source.opt_start_seq.max(last_seq + 1) {

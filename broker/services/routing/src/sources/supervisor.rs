@@ -6,7 +6,7 @@ use std::time::Duration;
 use foldhash::HashMap;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{ConsumerConfig, PersistMode, Storage, StreamSource};
-use mainstem_streams::{Error, Place, StreamRef};
+use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
@@ -16,16 +16,16 @@ use super::{Destination, Feeds, Service, rules};
 
 /// Changes come in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(10);
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SWEEP_DELAY: Duration = Duration::from_millis(250);
 
 impl Service {
     pub(super) async fn run(self: Arc<Self>) {
-        tokio::join!(self.supervise(), self.keep_sweeping());
+        tokio::join!(self.supervise(), self.sweep_loop());
     }
 
     async fn supervise(self: &Arc<Self>) {
-        let (mut leads, mut tasks) = (self.streams.lead_changes(), JoinSet::new());
+        let (mut leads, mut tasks) = (self.streams.leadership_changes(), JoinSet::new());
         let mut running: HashMap<_, (Arc<Feed>, AbortHandle)> = HashMap::default();
         let mut volatile = HashMap::default();
         loop {
@@ -37,7 +37,7 @@ impl Service {
                     config.storage == Storage::Memory || config.persist_mode == PersistMode::Async;
                 let lead = self
                     .streams
-                    .lead_of(stream)
+                    .leadership_of(stream)
                     .filter(|_| is_volatile && self.streams.is_clustered());
                 volatile.extend(lead.map(|lead| (stream.id(), lead)));
                 for source in config.origins().filter(|source| source.external.is_none()) {
@@ -76,8 +76,8 @@ impl Service {
 
     fn is_current(&self, feed: &Feed) -> bool {
         let streams = &self.streams;
-        streams.place_of(&feed.origin) == Place::Here
-            && streams.lead_of(&feed.origin) == feed.lead
+        streams.leader_location(&feed.origin) == LeaderLocation::Local
+            && streams.leadership_of(&feed.origin) == feed.lead
             && feed.check_current(streams).is_ok()
     }
 
@@ -87,13 +87,13 @@ impl Service {
             .streams
             .find(stream.account(), &source.name)
             .ok()
-            .filter(|origin| self.streams.place_of(origin) == Place::Here)?;
+            .filter(|origin| self.streams.leader_location(origin) == LeaderLocation::Local)?;
         Some(Arc::new(Feed {
             destination: stream.clone(),
             config: Arc::clone(config),
             source: source.clone(),
             origin_config: self.streams.config(stream.account(), &source.name)?,
-            lead: self.streams.lead_of(&origin),
+            lead: self.streams.leadership_of(&origin),
             origin,
             state: watch::Sender::default(),
             restart: Notify::new(),
@@ -107,7 +107,7 @@ impl Service {
                 .streams
                 .by_id(stream.id())
                 .and(self.streams.config(stream.account(), stream.name()));
-            self.streams.lead_of(&stream).is_some()
+            self.streams.leadership_of(&stream).is_some()
                 && config.is_some_and(|config| config.origins().any(|now| *now == source))
         };
         while is_needed()
@@ -116,20 +116,20 @@ impl Service {
                 .await
                 .is_err_and(|error| error != Error::StreamNotFound)
         {
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn keep_sweeping(&self) {
+    async fn sweep_loop(&self) {
         loop {
             // A stopped feed may still have been creating its holding consumer.
-            for delay in [SWEEP_DELAY, 4 * RETRY] {
+            for delay in [SWEEP_DELAY, 4 * RETRY_DELAY] {
                 tokio::select! {
                     () = sleep(delay) => {}
                     () = self.sources.holds_changed.notified(), if delay != SWEEP_DELAY => self.sources.holds_changed.notify_one(),
                 }
                 while self.sweep().await.is_err() {
-                    sleep(RETRY).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
             self.sources.holds_changed.notified().await;
@@ -138,14 +138,14 @@ impl Service {
 
     async fn sweep(&self) -> Result<(), Error> {
         for (origin, hold) in self.streams.holds() {
-            if self.is_held_for_a_stream(origin, &hold) {
+            if self.is_hold_in_use(origin, &hold) {
                 continue;
             }
             self.streams.refresh().await?;
             if let Some(origin) = self
                 .streams
                 .by_id(origin)
-                .filter(|_| !self.is_held_for_a_stream(origin, &hold))
+                .filter(|_| !self.is_hold_in_use(origin, &hold))
             {
                 match self
                     .streams
@@ -160,19 +160,19 @@ impl Service {
         Ok(())
     }
 
-    fn is_held_for_a_stream(&self, origin: StreamId, hold: &ConsumerConfig) -> bool {
+    fn is_hold_in_use(&self, origin: StreamId, hold: &ConsumerConfig) -> bool {
         let Some((origin, holder)) = self.streams.by_id(origin).zip(hold.holder()) else {
             return false;
         };
         self.streams
             .config(origin.account(), holder)
             .is_some_and(|config| {
-                let is_its = |source: &StreamSource| {
+                let owns_hold = |source: &StreamSource| {
                     *source.name == **origin.name()
                         && source.consumer.is_none()
                         && *rules::hold_name(&config, source) == *hold.name
                 };
-                !config.sealed && config.origins().any(is_its)
+                !config.sealed && config.origins().any(owns_hold)
             })
     }
 }

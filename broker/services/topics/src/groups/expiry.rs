@@ -7,47 +7,47 @@ use std::time::{Duration, Instant};
 use futures_util::future::try_join_all;
 use mainstem_streams::Error;
 
-use super::{Entry, offsets, stored};
+use super::{GroupEntry, offsets, stored};
 use crate::routes::position::GROUP_PREFIX;
 use crate::service::Topics;
 use crate::topic::Topic;
 
 /// Interval between scans of an account's rows, unless the retention is shorter.
-const INTERVAL: Duration = Duration::from_secs(600);
+const SCAN_INTERVAL: Duration = Duration::from_secs(600);
 /// Rows that are removed concurrently.
-const AT_ONCE: usize = 256;
+const MAX_CONCURRENT_REMOVALS: usize = 256;
 
-pub(crate) async fn tend(store: Arc<Topics>) {
+pub(crate) async fn maintain(store: Arc<Topics>) {
     for account in store.streams.accounts() {
         if store.load_groups(&account).await.is_ok()
-            && let Err(error) = tend_account(&store, &account).await
+            && let Err(error) = maintain_account(&store, &account).await
         {
             tracing::debug!(%account, %error, "group maintenance failed; will retry");
         }
     }
 }
 
-async fn tend_account(store: &Topics, account: &str) -> Result<(), Error> {
+async fn maintain_account(store: &Topics, account: &str) -> Result<(), Error> {
     let retention = Some(store.options.load().offsets_retention_ms)
         .filter(|ms| *ms > 0)
         .map(Duration::from_millis);
-    let last_seq = store.streams.ends(account, offsets::STREAM)?.last_seq;
+    let last_seq = store.streams.bounds(account, offsets::STREAM)?.last_seq;
     let (entries, is_due) = {
         let mut accounts = store.groups.lock();
-        let of_account = accounts.get_mut(account).ok_or(Error::NotAvailable)?;
-        let (at, seq) = *of_account.cleaned.get_or_insert((Instant::now(), 0));
-        let is_due = at.elapsed() >= retention.unwrap_or(INTERVAL).min(INTERVAL)
+        let account_groups = accounts.get_mut(account).ok_or(Error::NotAvailable)?;
+        let (at, seq) = *account_groups.cleaned.get_or_insert((Instant::now(), 0));
+        let is_due = at.elapsed() >= retention.unwrap_or(SCAN_INTERVAL).min(SCAN_INTERVAL)
             && (retention.is_some() || seq != last_seq);
         if is_due {
-            of_account.cleaned = Some((Instant::now(), last_seq));
+            account_groups.cleaned = Some((Instant::now(), last_seq));
         }
-        (Vec::from_iter(of_account.groups.values().cloned()), is_due)
+        (Vec::from_iter(account_groups.groups.values().cloned()), is_due)
     };
     for entry in entries {
         entry.save(store).await.map_err(|_| Error::NotAvailable)?;
     }
     // Before format 5 membership is not stored, so it is unknown how long a group has been empty.
-    if !is_due || store.streams.load_level() < 5 {
+    if !is_due || store.streams.load_format_version() < 5 {
         return Ok(());
     }
     let before_ns = retention.map_or(0, |age| {
@@ -55,7 +55,7 @@ async fn tend_account(store: &Topics, account: &str) -> Result<(), Error> {
     });
     let mut groups = BTreeSet::new();
     for filter in retention.map(|_| "*.*.*").into_iter().chain([stored::ALL]) {
-        let mut rows = offsets::TABLE.of(&store.streams, account).scan(Some(filter));
+        let mut rows = offsets::TABLE.table(&store.streams, account).scan(Some(filter));
         while let Some(row) = rows.next().await? {
             if row.timestamp_ns < before_ns || row.payload.is_empty() {
                 groups.insert(offsets::group_of(&row.subject));
@@ -73,17 +73,19 @@ async fn tend_account(store: &Topics, account: &str) -> Result<(), Error> {
     Ok(())
 }
 
-impl Entry {
+impl GroupEntry {
     /// Removes the offsets that no member reads, if neither they nor the membership have changed since `before_ns`.
     async fn expire(&self, store: &Topics, before_ns: u64) -> Result<(), Error> {
         let (streams, account) = (&store.streams, self.stream.account());
-        let table = offsets::TABLE.of(streams, account);
+        let table = offsets::TABLE.table(streams, account);
         let mut cached = self.offsets.lock().await;
         let mut rows = table.scan(Some(&format!("{}.*.*", offsets::token(&self.name))));
         let (mut expired, mut count) = (Vec::new(), 0);
         while let Some(row) = rows.next().await? {
-            let topic = || Topic::find(streams, account, &offsets::place(&row.subject)?.0);
-            if row.timestamp_ns < before_ns && !topic().is_some_and(|topic| self.members().reads(&topic)) {
+            let topic = || Topic::find(streams, account, &offsets::partition_of(&row.subject)?.0);
+            if row.timestamp_ns < before_ns
+                && !topic().is_some_and(|topic| self.members().subscribes_to(&topic))
+            {
                 expired.push(row.seq);
             }
             count += 1;
@@ -105,8 +107,8 @@ impl Entry {
         if expired.len() == count {
             expired.extend(membership.filter(|row| row.payload.is_empty()).map(|row| row.seq));
         }
-        for some in expired.chunks(AT_ONCE) {
-            let removals: Vec<_> = some.iter().map(|seq| table.remove(*seq)).collect();
+        for chunk in expired.chunks(MAX_CONCURRENT_REMOVALS) {
+            let removals: Vec<_> = chunk.iter().map(|seq| table.remove(*seq)).collect();
             try_join_all(removals).await?;
         }
         Ok(())

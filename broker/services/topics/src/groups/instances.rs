@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::table::Expected;
-use mainstem_streams::{Chain, Lead, Level5};
+use mainstem_streams::{Format5, Leadership, WriteChain};
 use wire_kafka::ErrorCode;
 
 use super::offsets::{STREAM, TABLE, token};
-use crate::error::of_coordinator;
+use crate::error::coordinator_code;
 use crate::service::Topics;
 
 /// Separates the group from the instance's name in a key. Only these rows have five tokens.
@@ -16,52 +16,54 @@ const INFIX: &str = "rest.consumer.instance";
 /// An account's instance rows, valid for one term of this node as its coordinator.
 pub struct InstanceTable {
     account: String,
-    lead: Lead,
+    lead: Leadership,
 }
 
 impl InstanceTable {
-    pub fn open(store: &Topics, _: Level5, account: &str) -> Result<Self, ErrorCode> {
+    pub fn open(store: &Topics, _: Format5, account: &str) -> Result<Self, ErrorCode> {
         Ok(Self {
             account: account.to_owned(),
-            lead: store.coordinated(account)?.1,
+            lead: store.coordinated_stream(account)?.1,
         })
     }
 
     pub fn is_current(&self, store: &Topics) -> bool {
         store
-            .coordinated(&self.account)
+            .coordinated_stream(&self.account)
             .is_ok_and(|(_, lead)| lead == self.lead)
     }
 
     pub async fn load(&self, store: &Topics) -> Result<Vec<Bytes>, ErrorCode> {
         let rows = TABLE
-            .of(&store.streams, &self.account)
+            .table(&store.streams, &self.account)
             .scan(Some(&format!("*.{INFIX}.*")))
             .collect()
             .await;
         Ok(rows
-            .map_err(|error| of_coordinator(&error))?
+            .map_err(|error| coordinator_code(&error))?
             .into_iter()
             .map(|row| row.payload)
             .collect())
     }
 
     pub async fn put(&self, store: &Topics, group: &str, name: &str, value: &[u8]) -> Result<(), ErrorCode> {
-        let ((stream, _), key) = (store.coordinated(&self.account)?, key(group, name));
+        let ((stream, _), key) = (store.coordinated_stream(&self.account)?, key(group, name));
         let mut row = TABLE.row(&key, value, Expected::Row(0));
         // The term fences earlier coordinators.
         row.conditions = Conditions::default();
-        let stored = store.streams.store_next(&Chain::during(self.lead), &stream, &row);
-        stored.await.map(drop).map_err(|error| of_coordinator(&error))
+        let stored = store
+            .streams
+            .store_next(&WriteChain::during(self.lead), &stream, &row);
+        stored.await.map(drop).map_err(|error| coordinator_code(&error))
     }
 
     pub async fn remove(&self, store: &Topics, group: &str, name: &str) -> Result<(), ErrorCode> {
         store.confirm_lead(&self.account, self.lead).await?;
         let purged = TABLE
-            .of(&store.streams, &self.account)
+            .table(&store.streams, &self.account)
             .purge(&key(group, name))
             .await;
-        purged.map(drop).map_err(|error| of_coordinator(&error))
+        purged.map(drop).map_err(|error| coordinator_code(&error))
     }
 }
 

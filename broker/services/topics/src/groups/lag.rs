@@ -12,7 +12,7 @@ use crate::service::Topics;
 use crate::topic::{Topic, stream_of};
 
 /// Partitions whose end offsets are requested together.
-const AT_ONCE: usize = 1024;
+const END_OFFSET_BATCH: usize = 1024;
 
 #[derive(Debug, Serialize)]
 pub struct GroupLag {
@@ -38,7 +38,7 @@ pub struct PartitionLag {
 
 impl GroupLag {
     fn new(account: &str, group: &str, members: &Members) -> Self {
-        let listed = members.listed(group);
+        let listed = members.listing(group);
         Self {
             account: account.to_owned(),
             group: listed.group,
@@ -66,7 +66,7 @@ pub async fn committed(store: &Topics, account: &str, only: Option<&str>) -> Res
         }
     }
 
-    let read = offsets::each(
+    let read = offsets::for_each(
         &store.streams,
         account,
         only,
@@ -100,13 +100,13 @@ pub async fn committed(store: &Topics, account: &str, only: Option<&str>) -> Res
 }
 
 /// Like [`committed`], with end offsets and lag.
-pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
+pub async fn account_lag(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
     let mut groups = committed(store, account, only).await?;
-    let id = |of: &PartitionLag| {
+    let id = |partition: &PartitionLag| {
         Some(
             store
                 .streams
-                .find(account, &stream_of(&of.topic, of.partition as u32))
+                .find(account, &stream_of(&partition.topic, partition.partition as u32))
                 .ok()?
                 .id(),
         )
@@ -117,8 +117,8 @@ pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Re
         .filter_map(id)
         .collect();
     let mut ends = BTreeMap::new();
-    for some in Vec::from_iter(ids).chunks(AT_ONCE) {
-        let infos = store.streams.infos(some).await;
+    for chunk in Vec::from_iter(ids).chunks(END_OFFSET_BATCH) {
+        let infos = store.streams.infos(chunk).await;
         ends.extend(
             infos
                 .into_iter()
@@ -126,10 +126,14 @@ pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Re
         );
     }
     for group in &mut groups {
-        for of in &mut group.partitions {
-            of.end = ends.get(&*stream_of(&of.topic, of.partition as u32)).copied();
-            of.lag = of.end.map(|end| end.saturating_sub(of.offset as u64));
-            group.lag += of.lag.unwrap_or_default();
+        for partition in &mut group.partitions {
+            partition.end = ends
+                .get(&*stream_of(&partition.topic, partition.partition as u32))
+                .copied();
+            partition.lag = partition
+                .end
+                .map(|end| end.saturating_sub(partition.offset as u64));
+            group.lag += partition.lag.unwrap_or_default();
         }
     }
     Ok(groups)
@@ -140,9 +144,11 @@ pub fn subscribed(store: &Topics, account: &str, topic: &str) -> BTreeSet<String
     let topic = Topic::find(&store.streams, account, topic);
     let groups = store.active_groups(account).into_iter().filter_map(|entry| {
         let members = entry.members();
-        let listed = members.listed(&entry.name);
-        (listed.protocol_type == "consumer" && listed.state == "Stable" && members.reads(topic.as_ref()?))
-            .then_some(listed.group)
+        let listed = members.listing(&entry.name);
+        (listed.protocol_type == "consumer"
+            && listed.state == "Stable"
+            && members.subscribes_to(topic.as_ref()?))
+        .then_some(listed.group)
     });
     groups.collect()
 }

@@ -6,7 +6,7 @@ use wire_kafka::ErrorCode;
 use wire_kafka::messages::ListedGroup;
 
 use super::assigned::AssignedGroup;
-use super::group::{Group, Whom};
+use super::group::{Group, MemberRef};
 use crate::topic::Topic;
 
 #[derive(Default)]
@@ -32,50 +32,52 @@ impl Members {
         self.classic.is_idle() && !self.is_assigned()
     }
 
-    pub(super) fn pass(&mut self, now: Instant) {
-        self.classic.pass(now);
-        self.assigned.pass(now);
+    pub(super) fn expire_members(&mut self, now: Instant) {
+        self.classic.expire_members(now);
+        self.assigned.expire_members(now);
     }
 
-    pub(super) fn reads(&self, topic: &Topic) -> bool {
-        self.classic.reads(&topic.name) || self.assigned.reads(&topic.id)
+    pub(super) fn subscribes_to(&self, topic: &Topic) -> bool {
+        self.classic.subscribes_to(&topic.name) || self.assigned.subscribes_to(&topic.id)
     }
 
     pub(super) fn may_commit(
         &mut self,
-        whom: Whom<'_>,
+        member_ref: MemberRef<'_>,
         generation: i32,
         now: Instant,
     ) -> Result<(), ErrorCode> {
         match self.is_assigned() {
-            true => self.assigned.may_commit(whom.member, generation),
-            false => self.classic.may_commit(whom, generation, now),
+            true => self.assigned.may_commit(member_ref.member, generation),
+            false => self.classic.may_commit(member_ref, generation, now),
         }
     }
 
     /// Like [`may_commit`](Self::may_commit), for a transactional commit, whose producer need not identify a member.
-    pub(crate) fn may_commit_later(
+    pub(crate) fn may_commit_in_transaction(
         &mut self,
-        whom: Whom<'_>,
+        member_ref: MemberRef<'_>,
         generation: i32,
         now: Instant,
     ) -> Result<(), ErrorCode> {
-        match self.may_commit(whom, generation, now) {
-            _ if generation < 0 && whom.member.is_empty() => Ok(()),
+        match self.may_commit(member_ref, generation, now) {
+            _ if generation < 0 && member_ref.member.is_empty() => Ok(()),
             Err(ErrorCode::REBALANCE_IN_PROGRESS) => Ok(()),
             Err(ErrorCode::STALE_MEMBER_EPOCH) => Err(ErrorCode::ILLEGAL_GENERATION),
-            may => may,
+            result => result,
         }
     }
 
-    pub(super) fn leave(&mut self, whom: Whom<'_>, now: Instant) -> Result<(), ErrorCode> {
+    pub(super) fn leave(&mut self, member_ref: MemberRef<'_>, now: Instant) -> Result<(), ErrorCode> {
         match self.is_assigned() {
-            true => self.assigned.expel(whom.member, whom.instance),
-            false => self.classic.leave(whom, now),
+            true => self
+                .assigned
+                .remove_by_operator(member_ref.member, member_ref.instance),
+            false => self.classic.leave(member_ref, now),
         }
     }
 
-    pub(super) fn listed(&self, group: &str) -> ListedGroup {
+    pub(super) fn listing(&self, group: &str) -> ListedGroup {
         let (kind, state) = match self.is_assigned() {
             true => ("consumer", self.assigned.state()),
             false => ("classic", self.classic.state().name()),

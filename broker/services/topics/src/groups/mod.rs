@@ -1,15 +1,15 @@
 //! Consumer groups. The leader of an account's offsets stream coordinates all of its groups: it holds their members in memory,
 //! and stores them in that stream for its successor.
 
+mod admin;
 mod assigned;
+mod commits;
 pub(crate) mod expiry;
 mod group;
 mod instances;
 pub mod lag;
 mod members;
 pub(crate) mod offsets;
-mod operate;
-mod positions;
 mod requests;
 mod stored;
 
@@ -19,22 +19,22 @@ use std::time::Instant;
 
 use foldhash::HashMap;
 use mainstem_streams::command::StreamId;
-use mainstem_streams::{Lead, StreamRef};
+use mainstem_streams::{Leadership, StreamRef};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 use wire_kafka::ErrorCode;
 
+pub(crate) use self::commits::fail_remaining;
 pub use self::group::Caller;
-pub(crate) use self::group::Whom;
+pub(crate) use self::group::MemberRef;
 pub use self::instances::InstanceTable;
 use self::members::Members;
 use self::offsets::Offsets;
-pub(crate) use self::positions::fail_rest;
-use crate::error::of_coordinator;
+use crate::error::coordinator_code;
 use crate::service::Topics;
 
 /// Group count per account at which unused groups start to be evicted from memory.
-const MANY: usize = 1024;
+const EVICTION_THRESHOLD: usize = 1024;
 /// Maximum members per group.
 const MAX_MEMBERS: usize = 10_000;
 /// Memory limit for the members of all of an account's groups.
@@ -44,28 +44,28 @@ const OVERHEAD_BYTES: usize = 512;
 
 /// The groups that this node coordinates, by account.
 #[derive(Default)]
-pub(crate) struct Coordinator(Mutex<HashMap<String, Account>>);
+pub(crate) struct Coordinator(Mutex<HashMap<String, AccountGroups>>);
 
 #[derive(Default)]
-struct Account {
+struct AccountGroups {
     /// The stream and leadership term for which the other fields are valid.
-    term: Option<(StreamId, Lead)>,
+    term: Option<(StreamId, Leadership)>,
     /// Set once the stored groups are in `groups`.
     loaded: Arc<OnceCell<()>>,
     /// The time of the last removal of expired rows, and the stream's last sequence then.
     cleaned: Option<(Instant, u64)>,
-    groups: HashMap<String, Arc<Entry>>,
+    groups: HashMap<String, Arc<GroupEntry>>,
     /// The number of groups left after the last eviction.
-    needed: usize,
+    retained: usize,
     /// An upper estimate of the groups' memory, recounted when it reaches the limit.
     bytes: usize,
 }
 
 /// A group's state, valid for one leadership term of the offsets stream.
-pub(crate) struct Entry {
+pub(crate) struct GroupEntry {
     name: String,
     stream: StreamRef,
-    lead: Lead,
+    lead: Leadership,
     members: Mutex<Members>,
     /// Whether the stored membership is outdated. Held while it is written.
     is_unsaved: tokio::sync::Mutex<bool>,
@@ -77,22 +77,25 @@ pub(crate) struct Entry {
 
 impl Topics {
     /// An account's offsets stream, if this node leads it.
-    pub(crate) fn coordinated(&self, account: &str) -> Result<(StreamRef, Lead), ErrorCode> {
+    pub(crate) fn coordinated_stream(&self, account: &str) -> Result<(StreamRef, Leadership), ErrorCode> {
         let stream = self
             .streams
             .find(account, offsets::STREAM)
             .map_err(|_| ErrorCode::NOT_COORDINATOR)?;
-        let lead = self.streams.lead_of(&stream).ok_or(ErrorCode::NOT_COORDINATOR)?;
+        let lead = self
+            .streams
+            .leadership_of(&stream)
+            .ok_or(ErrorCode::NOT_COORDINATOR)?;
         Ok((stream, lead))
     }
 
     /// Confirms with a quorum that this node has been the coordinator throughout `lead`.
-    pub(crate) async fn confirm_lead(&self, account: &str, lead: Lead) -> Result<(), ErrorCode> {
+    pub(crate) async fn confirm_lead(&self, account: &str, lead: Leadership) -> Result<(), ErrorCode> {
         self.streams
             .catch_up(account, offsets::STREAM)
             .await
-            .map_err(|error| of_coordinator(&error))?;
-        match self.coordinated(account)?.1 == lead {
+            .map_err(|error| coordinator_code(&error))?;
+        match self.coordinated_stream(account)?.1 == lead {
             true => Ok(()),
             false => Err(ErrorCode::NOT_COORDINATOR),
         }
@@ -103,33 +106,33 @@ impl Topics {
         let (stream, lead, loaded) = {
             let mut accounts = self.groups.lock();
             let (stream, lead) = self
-                .coordinated(account)
+                .coordinated_stream(account)
                 .inspect_err(|_| drop(accounts.remove(account)))?;
-            let (of_account, term) = (
+            let (account_groups, term) = (
                 accounts.entry(account.to_owned()).or_default(),
                 Some((stream.id(), lead)),
             );
-            if of_account.term != term {
-                *of_account = Account {
+            if account_groups.term != term {
+                *account_groups = AccountGroups {
                     term,
-                    ..Account::default()
+                    ..AccountGroups::default()
                 };
             }
-            (stream, lead, Arc::clone(&of_account.loaded))
+            (stream, lead, Arc::clone(&account_groups.loaded))
         };
         let load = || {
             Box::pin(async {
                 let groups = stored::load(self, account)
                     .await
-                    .map_err(|error| of_coordinator(&error))?;
+                    .map_err(|error| coordinator_code(&error))?;
                 let mut accounts = self.groups.lock();
-                let of_account = accounts
+                let account_groups = accounts
                     .get_mut(account)
                     .filter(|now| Arc::ptr_eq(&now.loaded, &loaded));
-                let of_account = of_account.ok_or(ErrorCode::NOT_COORDINATOR)?;
+                let account_groups = account_groups.ok_or(ErrorCode::NOT_COORDINATOR)?;
                 for (name, members) in groups {
-                    of_account.bytes += members.bytes();
-                    of_account.insert(name, stream.clone(), lead, members);
+                    account_groups.bytes += members.bytes();
+                    account_groups.insert(name, stream.clone(), lead, members);
                 }
                 Ok::<_, ErrorCode>(())
             })
@@ -138,36 +141,36 @@ impl Topics {
     }
 
     /// Finds or creates a group that this node coordinates.
-    pub(crate) async fn group(&self, account: &str, name: &str) -> Result<Arc<Entry>, ErrorCode> {
+    pub(crate) async fn group(&self, account: &str, name: &str) -> Result<Arc<GroupEntry>, ErrorCode> {
         self.load_groups(account).await?;
         if name.is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
         let mut accounts = self.groups.lock();
-        let (stream, lead) = self.coordinated(account)?;
-        let of_account = accounts
+        let (stream, lead) = self.coordinated_stream(account)?;
+        let account_groups = accounts
             .get_mut(account)
-            .filter(|of| of.term == Some((stream.id(), lead)) && of.loaded.initialized());
-        let of_account = of_account.ok_or(ErrorCode::NOT_COORDINATOR)?;
-        if let Some(entry) = of_account.groups.get(name) {
+            .filter(|state| state.term == Some((stream.id(), lead)) && state.loaded.initialized());
+        let account_groups = account_groups.ok_or(ErrorCode::NOT_COORDINATOR)?;
+        if let Some(entry) = account_groups.groups.get(name) {
             return Ok(Arc::clone(entry));
         }
-        if of_account.groups.len() >= MANY.max(2 * of_account.needed) {
-            of_account.sweep(&stream, lead);
+        if account_groups.groups.len() >= EVICTION_THRESHOLD.max(2 * account_groups.retained) {
+            account_groups.evict_idle(&stream, lead);
         }
-        Ok(of_account.insert(name.to_owned(), stream, lead, Members::default()))
+        Ok(account_groups.insert(name.to_owned(), stream, lead, Members::default()))
     }
 
     /// Accounts for memory that a request may add to a group.
-    fn reserve(&self, entry: &Entry, bytes: usize) -> Result<(), ErrorCode> {
+    fn reserve(&self, entry: &GroupEntry, bytes: usize) -> Result<(), ErrorCode> {
         let bytes = bytes + 2 * (entry.name.len() + OVERHEAD_BYTES);
         let mut accounts = self.groups.lock();
         let account = accounts
             .get_mut(&**entry.stream.account())
             .ok_or(ErrorCode::NOT_COORDINATOR)?;
         if account.bytes + bytes > MAX_ACCOUNT_BYTES {
-            let (stream, lead) = self.coordinated(entry.stream.account())?;
-            account.sweep(&stream, lead);
+            let (stream, lead) = self.coordinated_stream(entry.stream.account())?;
+            account.evict_idle(&stream, lead);
             account.bytes = account
                 .groups
                 .values()
@@ -192,15 +195,16 @@ impl Topics {
     }
 
     /// The groups of an account that this node coordinates, and that have members.
-    pub(crate) fn active_groups(&self, account: &str) -> Vec<Arc<Entry>> {
+    pub(crate) fn active_groups(&self, account: &str) -> Vec<Arc<GroupEntry>> {
         let mut accounts = self.groups.lock();
-        let (Ok((stream, lead)), Some(of_account)) = (self.coordinated(account), accounts.get_mut(account))
+        let (Ok((stream, lead)), Some(account_groups)) =
+            (self.coordinated_stream(account), accounts.get_mut(account))
         else {
             accounts.remove(account);
             return Vec::new();
         };
-        of_account.sweep(&stream, lead);
-        of_account
+        account_groups.evict_idle(&stream, lead);
+        account_groups
             .groups
             .values()
             .filter(|entry| entry.members().len() > 0)
@@ -210,14 +214,20 @@ impl Topics {
 }
 
 impl Coordinator {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Account>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, AccountGroups>> {
         self.0.lock()
     }
 }
 
-impl Account {
-    fn insert(&mut self, name: String, stream: StreamRef, lead: Lead, members: Members) -> Arc<Entry> {
-        let entry = Arc::new(Entry {
+impl AccountGroups {
+    fn insert(
+        &mut self,
+        name: String,
+        stream: StreamRef,
+        lead: Leadership,
+        members: Members,
+    ) -> Arc<GroupEntry> {
+        let entry = Arc::new(GroupEntry {
             name: name.clone(),
             stream,
             lead,
@@ -231,27 +241,27 @@ impl Account {
     }
 
     /// Evicts idle groups that are not in use. Their offsets are reloaded on demand.
-    fn sweep(&mut self, stream: &StreamRef, lead: Lead) {
-        let is_needed = |entry: &Arc<Entry>| {
+    fn evict_idle(&mut self, stream: &StreamRef, lead: Leadership) {
+        let is_needed = |entry: &Arc<GroupEntry>| {
             !entry.members().is_idle()
                 || Arc::strong_count(entry) > 1
                 || entry.is_stored.load(Ordering::Relaxed)
         };
         self.groups
-            .retain(|_, entry| entry.is_of(stream, lead) && is_needed(entry));
-        self.needed = self.groups.len();
+            .retain(|_, entry| entry.is_in_term(stream, lead) && is_needed(entry));
+        self.retained = self.groups.len();
     }
 }
 
-impl Entry {
+impl GroupEntry {
     /// Locks the membership, after expiring members that have timed out.
     pub(crate) fn members(&self) -> MutexGuard<'_, Members> {
         let mut members = self.members.lock();
-        members.pass(Instant::now());
+        members.expire_members(Instant::now());
         members
     }
 
-    fn is_of(&self, stream: &StreamRef, lead: Lead) -> bool {
+    fn is_in_term(&self, stream: &StreamRef, lead: Leadership) -> bool {
         (self.stream.id(), self.lead) == (stream.id(), lead)
     }
 }

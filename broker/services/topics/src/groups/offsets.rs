@@ -10,11 +10,11 @@ use mainstem_core::subject;
 use mainstem_record::{Origin, Reader, Truncated, Writer};
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::table::{Expected, Schema};
-use mainstem_streams::{CAPTURES_KEY, Chain, Error, StreamRef, Streams};
+use mainstem_streams::{CAPTURES_KEY, Error, StreamRef, Streams, WriteChain};
 use wire_kafka::ErrorCode;
 
-use super::Entry;
-use crate::error::of_coordinator;
+use super::GroupEntry;
+use crate::error::coordinator_code;
 use crate::service::Topics;
 
 pub(crate) const STREAM: &str = reserved::KAFKA_OFFSETS;
@@ -86,11 +86,11 @@ pub(super) fn group_of(subject: &[u8]) -> String {
 }
 
 /// Parses the topic and partition from an offset row's subject.
-pub(super) fn place(subject: &[u8]) -> Option<(String, i32)> {
+pub(super) fn partition_of(subject: &[u8]) -> Option<(String, i32)> {
     let mut tokens = subject::tokens(subject).skip(1);
     let topic = name(tokens.next()?)?;
-    let partition = std::str::from_utf8(tokens.next()?).ok()?.parse().ok()?;
-    Some((topic, partition))
+    let number = std::str::from_utf8(tokens.next()?).ok()?.parse().ok()?;
+    Some((topic, number))
 }
 
 /// Finds or creates an account's offsets stream.
@@ -101,27 +101,30 @@ pub(crate) async fn stream(streams: &Streams, account: &str) -> Result<StreamRef
         metadata: [(CAPTURES_KEY.into(), "nothing".into())].into(),
         ..StreamConfig::default()
     };
-    streams.provide(account, &config).await
+    streams.get_or_create(account, &config).await
 }
 
 /// Visits the committed offsets of one group, or of all, with their sequences. If a partition is visited twice, the later value
 /// applies.
-pub(crate) async fn each(
+pub(crate) async fn for_each(
     streams: &Streams,
     account: &str,
     group: Option<&str>,
-    mut show: impl FnMut(String, Partition, u64, Committed),
+    mut visit: impl FnMut(String, Partition, u64, Committed),
 ) -> Result<(), Error> {
     // With `*.*.*`, every page would visit all subjects.
     let filter = group.map(|group| format!("{}.*.*", token(group)));
-    let mut rows = TABLE.of(streams, account).scan(filter.as_deref());
+    let mut rows = TABLE.table(streams, account).scan(filter.as_deref());
     while let Some(message) = rows.next().await? {
         if message.subject.split(|&byte| byte == b'.').count() != 3 {
             continue;
         }
         let group = group_of(&message.subject);
-        match (place(&message.subject), Committed::decode(&message.payload)) {
-            (Some(place), Ok(committed)) => show(group, place, message.seq, committed),
+        match (
+            partition_of(&message.subject),
+            Committed::decode(&message.payload),
+        ) {
+            (Some(key), Ok(committed)) => visit(group, key, message.seq, committed),
             _ => tracing::warn!("cannot decode a committed offset of group {group:?}"),
         }
     }
@@ -129,36 +132,43 @@ pub(crate) async fn each(
 }
 
 /// Deletes a group's offset for one partition, or all of the group's rows.
-pub(crate) async fn forget(
+pub(crate) async fn delete(
     streams: &Streams,
     account: &str,
     group: &str,
-    place: Option<(&str, i32)>,
+    key: Option<(&str, i32)>,
 ) -> Result<u64, Error> {
-    let filter = match place {
+    let filter = match key {
         Some((topic, partition)) => format!("{}.{}.{partition}", token(group), token(topic)),
         None => format!("{}.>", token(group)),
     };
-    TABLE.of(streams, account).purge(&filter).await
+    TABLE.table(streams, account).purge(&filter).await
 }
 
-impl Entry {
+impl GroupEntry {
     /// Returns `cached`, or else loads all of the group's offsets.
-    pub(crate) async fn loaded(&self, store: &Topics, known: Option<Offsets>) -> Result<Offsets, ErrorCode> {
-        if let Some(known) = known {
-            return Ok(known);
+    pub(crate) async fn load_offsets(
+        &self,
+        store: &Topics,
+        cached: Option<Offsets>,
+    ) -> Result<Offsets, ErrorCode> {
+        if let Some(cached) = cached {
+            return Ok(cached);
         }
         let mut offsets = Offsets::default();
-        store.streams.settle(self.stream.account(), STREAM).await;
-        let read = each(
+        store
+            .streams
+            .await_prior_publishes(self.stream.account(), STREAM)
+            .await;
+        let read = for_each(
             &store.streams,
             self.stream.account(),
             Some(&self.name),
-            |_, place, seq, committed| {
-                offsets.0.insert(place, (seq, committed));
+            |_, key, seq, committed| {
+                offsets.0.insert(key, (seq, committed));
             },
         );
-        read.await.map_err(|error| of_coordinator(&error))?;
+        read.await.map_err(|error| coordinator_code(&error))?;
         Ok(offsets)
     }
 
@@ -169,27 +179,27 @@ impl Entry {
         commits: BTreeMap<Partition, Committed>,
         decided_seq: u64,
     ) -> Result<(), ErrorCode> {
-        let mut turn = self.offsets.lock().await;
+        let mut guard = self.offsets.lock().await;
         // The cache stays empty after an error, so the next caller reloads it.
-        let mut offsets = self.loaded(store, turn.take()).await?;
-        let (chain, mut under_way) = (Chain::during(self.lead), Vec::new());
-        for (place, committed) in commits {
-            let before = offsets.0.get(&place).map_or(0, |(seq, _)| *seq);
+        let mut offsets = self.load_offsets(store, guard.take()).await?;
+        let (chain, mut in_flight) = (WriteChain::during(self.lead), Vec::new());
+        for (key, committed) in commits {
+            let before = offsets.0.get(&key).map_or(0, |(seq, _)| *seq);
             if before < decided_seq {
-                let subject = format!("{}.{}.{}", token(&self.name), token(&place.0), place.1);
+                let subject = format!("{}.{}.{}", token(&self.name), token(&key.0), key.1);
                 let stored = store.streams.store_next(
                     &chain,
                     &self.stream,
                     &TABLE.row(&subject, &committed.encode(), Expected::Row(before)),
                 );
-                under_way.push((place, committed, stored));
+                in_flight.push((key, committed, stored));
             }
         }
-        for (place, committed, stored) in under_way {
-            let seq = stored.await.map_err(|error| of_coordinator(&error))?.seq;
-            offsets.0.insert(place, (seq, committed));
+        for (key, committed, stored) in in_flight {
+            let seq = stored.await.map_err(|error| coordinator_code(&error))?.seq;
+            offsets.0.insert(key, (seq, committed));
         }
-        *turn = Some(offsets);
+        *guard = Some(offsets);
         Ok(())
     }
 }
@@ -199,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_stored_comes_back() {
+    fn committed_offsets_round_trip() {
         let committed = Committed {
             offset: 1 << 40,
             leader_epoch: -1,
@@ -215,6 +225,6 @@ mod tests {
         assert!(Committed::decode(&[9]).is_err());
         let subject = format!("{}.{}.3", token("my group.>"), token("a.b"));
         assert_eq!(subject, "my%20group%2E>.a%2Eb.3");
-        assert_eq!(place(subject.as_bytes()), Some(("a.b".to_owned(), 3)));
+        assert_eq!(partition_of(subject.as_bytes()), Some(("a.b".to_owned(), 3)));
     }
 }

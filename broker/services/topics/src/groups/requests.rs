@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstem_streams::{Error, Place};
+use mainstem_streams::{Error, LeaderLocation};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use wire_kafka::ErrorCode;
@@ -12,18 +12,18 @@ use wire_kafka::messages::{
     JoinGroupRequest, JoinGroupResponse, LeavingMember, LeftMember, SyncGroupRequest, SyncGroupResponse,
 };
 
-use super::assigned::{Circumstances, MAX_PATTERN_BYTES, PartitionCounts, Subscription, text_bytes};
-use super::group::{Caller, Whom, protocol_bytes};
-use super::{Entry, MAX_MEMBERS, offsets};
+use super::assigned::{HeartbeatContext, MAX_PATTERN_BYTES, PartitionCounts, Subscription, text_bytes};
+use super::group::{Caller, MemberRef, protocol_bytes};
+use super::{GroupEntry, MAX_MEMBERS, offsets};
 use crate::error::{Refused, refused};
 use crate::scope::Scope;
 use crate::topic::Topic;
 
 /// Interval at which a waiting request checks the group's timeouts.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Scope<'_> {
-    pub(crate) async fn entry(&self, group: &str) -> Result<Arc<Entry>, ErrorCode> {
+    pub(crate) async fn entry(&self, group: &str) -> Result<Arc<GroupEntry>, ErrorCode> {
         if !self.is_enabled {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
@@ -31,7 +31,7 @@ impl Scope<'_> {
     }
 
     /// Returns the group after reserving `bytes` of its account's memory.
-    async fn entry_with_room(&self, group: &str, bytes: usize) -> Result<Arc<Entry>, ErrorCode> {
+    async fn entry_with_reservation(&self, group: &str, bytes: usize) -> Result<Arc<GroupEntry>, ErrorCode> {
         let entry = self.entry(group).await?;
         if bytes > 0 {
             self.store.reserve(&entry, bytes)?;
@@ -45,13 +45,13 @@ impl Scope<'_> {
         if !self.is_enabled {
             return Err(refused(Error::AccountDisabled));
         }
-        let not_now = |why: &str| (ErrorCode::COORDINATOR_NOT_AVAILABLE, why.to_owned());
+        let unavailable = |reason: &str| (ErrorCode::COORDINATOR_NOT_AVAILABLE, reason.to_owned());
         let stream = offsets::stream(streams, self.account()).await;
-        let stream = stream.map_err(|error| not_now(&error.to_string()))?;
-        match streams.place_when_led(&stream).await {
-            Place::Here => Ok(streams.node_id()),
-            Place::There(node) => Ok(node),
-            Place::Nowhere => Err(not_now("the offsets stream has no leader")),
+        let stream = stream.map_err(|error| unavailable(&error.to_string()))?;
+        match streams.await_leader_location(&stream).await {
+            LeaderLocation::Local => Ok(streams.node_id()),
+            LeaderLocation::Remote(node) => Ok(node),
+            LeaderLocation::Unknown => Err(unavailable("the offsets stream has no leader")),
         }
     }
 
@@ -72,16 +72,18 @@ impl Scope<'_> {
             .into_iter()
             .chain(&request.instance);
         let bytes = text_bytes(texts) + protocol_bytes(&request.protocols);
-        let entry = match self.entry_with_room(&request.group, bytes).await {
+        let entry = match self.entry_with_reservation(&request.group, bytes).await {
             Ok(entry) => entry,
             Err(error) => return refused(error),
         };
-        let (tell, answer) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         match &mut *entry.members() {
             members if members.is_assigned() => return refused(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
-            members => members.classic.join(request, caller, Instant::now(), tell),
+            members => members.classic.join(request, caller, Instant::now(), responder),
         }
-        self.heard(&entry, answer).await.unwrap_or_else(refused)
+        self.await_response(&entry, response)
+            .await
+            .unwrap_or_else(refused)
     }
 
     pub async fn sync(&self, request: SyncGroupRequest) -> SyncGroupResponse {
@@ -89,26 +91,32 @@ impl Scope<'_> {
             error,
             ..SyncGroupResponse::default()
         };
-        let bytes = request.assignments.iter().map(|of| of.assignment.len()).sum();
-        let entry = match self.entry_with_room(&request.group, bytes).await {
+        let bytes = request.assignments.iter().map(|item| item.assignment.len()).sum();
+        let entry = match self.entry_with_reservation(&request.group, bytes).await {
             Ok(entry) => entry,
             Err(error) => return refused(error),
         };
-        let (tell, answer) = oneshot::channel();
-        entry.members().classic.sync(request, Instant::now(), tell);
-        self.heard(&entry, answer).await.unwrap_or_else(refused)
+        let (responder, response) = oneshot::channel();
+        entry.members().classic.sync(request, Instant::now(), responder);
+        self.await_response(&entry, response)
+            .await
+            .unwrap_or_else(refused)
     }
 
     /// Waits for the group's response to a join or sync, and stores the membership before returning it.
-    async fn heard<T>(&self, entry: &Entry, mut answer: oneshot::Receiver<T>) -> Result<T, ErrorCode> {
+    async fn await_response<T>(
+        &self,
+        entry: &GroupEntry,
+        mut response: oneshot::Receiver<T>,
+    ) -> Result<T, ErrorCode> {
         loop {
-            match timeout(LOOK, &mut answer).await {
-                Ok(answer) => {
+            match timeout(POLL_INTERVAL, &mut response).await {
+                Ok(response) => {
                     entry.save(self.store).await?;
-                    return answer.map_err(|_| ErrorCode::NOT_COORDINATOR);
+                    return response.map_err(|_| ErrorCode::NOT_COORDINATOR);
                 }
                 // The other members have moved to the new coordinator.
-                Err(_) if self.store.coordinated(self.account())?.1 != entry.lead => {
+                Err(_) if self.store.coordinated_stream(self.account())?.1 != entry.lead => {
                     return Err(ErrorCode::NOT_COORDINATOR);
                 }
                 Err(_) => drop(entry.members()),
@@ -116,7 +124,7 @@ impl Scope<'_> {
         }
     }
 
-    pub async fn beat_assigned(
+    pub async fn consumer_group_heartbeat(
         &self,
         request: ConsumerGroupHeartbeatRequest,
         caller: Caller,
@@ -135,36 +143,39 @@ impl Scope<'_> {
             (_, Some(pattern)) if !pattern.is_empty() => text_bytes(texts()) + MAX_PATTERN_BYTES,
             _ => text_bytes(texts()),
         };
-        let answer = async {
+        let response = async {
             let plain = |error| (error, String::new());
-            let entry = self.entry_with_room(&request.group, bytes).await.map_err(plain)?;
-            let answer = self.assign(&entry, request, caller);
+            let entry = self
+                .entry_with_reservation(&request.group, bytes)
+                .await
+                .map_err(plain)?;
+            let response = self.apply_heartbeat(&entry, request, caller);
             entry.save(self.store).await.map_err(plain)?;
-            answer
+            response
         };
-        answer
+        response
             .await
-            .unwrap_or_else(|(error, why)| ConsumerGroupHeartbeatResponse {
+            .unwrap_or_else(|(error, reason)| ConsumerGroupHeartbeatResponse {
                 error,
-                error_message: (!why.is_empty()).then_some(why),
+                error_message: (!reason.is_empty()).then_some(reason),
                 ..ConsumerGroupHeartbeatResponse::default()
             })
     }
 
-    fn assign(
+    fn apply_heartbeat(
         &self,
-        entry: &Entry,
+        entry: &GroupEntry,
         request: ConsumerGroupHeartbeatRequest,
         caller: Caller,
     ) -> Result<ConsumerGroupHeartbeatResponse, Refused> {
-        let at = Circumstances {
+        let context = HeartbeatContext {
             caller,
             now: Instant::now(),
             session: Duration::from_millis(self.store.options.load().session_timeout_ms),
             resolve: &|subscription| self.resolve(subscription),
         };
         match &mut *entry.members() {
-            members if members.classic.len() == 0 => members.assigned.beat(request, &at),
+            members if members.classic.len() == 0 => members.assigned.heartbeat(request, &context),
             _ => Err((
                 ErrorCode::GROUP_ID_NOT_FOUND,
                 "the group has members using the classic protocol: stop them first".to_owned(),
@@ -193,20 +204,20 @@ impl Scope<'_> {
         Ok(topics.iter().map(|topic| (topic.id, topic.partitions)).collect())
     }
 
-    pub async fn beat(&self, request: &HeartbeatRequest) -> HeartbeatResponse {
-        let whom = Whom {
+    pub async fn heartbeat(&self, request: &HeartbeatRequest) -> HeartbeatResponse {
+        let member_ref = MemberRef {
             member: &request.member,
             instance: request.instance.as_deref(),
         };
-        let beaten = self.entry(&request.group).await.and_then(|entry| {
+        let result = self.entry(&request.group).await.and_then(|entry| {
             entry
                 .members()
                 .classic
-                .beat(whom, request.generation, Instant::now())
+                .heartbeat(member_ref, request.generation, Instant::now())
         });
         HeartbeatResponse {
             throttle_ms: 0,
-            error: beaten.err().unwrap_or_default(),
+            error: result.err().unwrap_or_default(),
         }
     }
 
@@ -220,11 +231,11 @@ impl Scope<'_> {
             return Err(ErrorCode::INVALID_REQUEST);
         }
         let left = members.into_iter().map(|member| {
-            let whom = Whom {
+            let member_ref = MemberRef {
                 member: &member.member,
                 instance: member.instance.as_deref(),
             };
-            let left = entry.members().leave(whom, Instant::now());
+            let left = entry.members().leave(member_ref, Instant::now());
             LeftMember {
                 error: left.err().unwrap_or_default(),
                 member: member.member,

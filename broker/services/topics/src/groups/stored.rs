@@ -10,14 +10,14 @@ use mainstem_rpc::Message as _;
 use mainstem_rpc::topics::Membership;
 use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::table::Expected;
-use mainstem_streams::{Chain, Error};
+use mainstem_streams::{Error, WriteChain};
 use wire_kafka::ErrorCode;
 
 use super::assigned::AssignedGroup;
 use super::group::Group;
 use super::members::Members;
-use super::{Entry, offsets};
-use crate::error::of_coordinator;
+use super::{GroupEntry, offsets};
+use crate::error::coordinator_code;
 use crate::service::Topics;
 
 pub(super) const ALL: &str = "*.members";
@@ -39,7 +39,7 @@ pub(super) async fn load(store: &Topics, account: &str) -> Result<HashMap<String
     };
     let (mut groups, mut rows) = (
         HashMap::default(),
-        offsets::TABLE.of(&store.streams, account).scan(Some(ALL)),
+        offsets::TABLE.table(&store.streams, account).scan(Some(ALL)),
     );
     while let Some(row) = rows.next().await? {
         let group = offsets::group_of(&row.subject);
@@ -69,7 +69,7 @@ impl Members {
     }
 }
 
-impl Entry {
+impl GroupEntry {
     /// Stores all changes made before this call. Concurrent callers share a write.
     pub(super) async fn save(&self, store: &Topics) -> Result<(), ErrorCode> {
         let mut is_unsaved = self.is_unsaved.lock().await;
@@ -80,7 +80,7 @@ impl Entry {
         }
         match Box::pin(self.write(store)).await {
             Ok(is_written) => *is_unsaved = !is_written,
-            Err(error) => match of_coordinator(&error) {
+            Err(error) => match coordinator_code(&error) {
                 code @ (ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) => {
                     return Err(code);
                 }
@@ -94,7 +94,7 @@ impl Entry {
 
     /// Returns false while format 5 is not available.
     async fn write(&self, store: &Topics) -> Result<bool, Error> {
-        if !matches!(store.streams.level_5().await, Ok(Some(_))) {
+        if !matches!(store.streams.require_format_5().await, Ok(Some(_))) {
             return Ok(false);
         }
         let mut value = self.members().encode();
@@ -107,8 +107,8 @@ impl Entry {
         }
         let has_members = !value.is_empty();
         if self.is_stored.fetch_or(has_members, Ordering::Relaxed) || has_members {
-            let (key, chain) = (key(&self.name), Chain::during(self.lead));
-            if !store.streams.may_go_on(&chain, &self.stream) {
+            let (key, chain) = (key(&self.name), WriteChain::during(self.lead));
+            if !store.streams.is_chain_valid(&chain, &self.stream) {
                 return Err(Error::NotAvailable);
             }
             // The chain fences a deposed coordinator, so the row needs no condition.

@@ -9,29 +9,29 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use mainstem_record::{Batch as Stored, Origin, Record};
 use mainstem_streams::command::{Conditions, Numbering, Publish, Storable, Write};
-use mainstem_streams::{Error, FrontId, PublishBatch, Stored as Place, StreamRef};
+use mainstem_streams::{Error, FrontId, PublishBatch, Stored as StoredPosition, StreamRef};
 use tokio::time::{Instant, timeout_at};
 use wire_kafka::messages::ProduceTopic;
 use wire_kafka::{Batch, ErrorCode};
 
 use super::convert;
-use super::sequences::{Numbered, Place as Turn, Sequences};
-use super::validate::{self, Refusal, Taken};
+use super::sequences::{ProducerPartition, SequencedBatch, Sequences};
+use super::validate::{self, Refusal, ValidBatch};
 use crate::scope::Scope;
 use crate::service::{Topics, count};
 use crate::topic::Topic;
 use crate::transactions::requests::writer;
 
 /// Interval for checking whether a full stream accepts writes again.
-const STALL_CHECK: Duration = Duration::from_millis(1);
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-type Outcome = BoxFuture<'static, Result<Place, Error>>;
+type Outcome = BoxFuture<'static, Result<StoredPosition, Error>>;
 
 /// A batch that awaits its commit.
-pub struct Appending {
+pub struct PendingAppend {
     outcome: Outcome,
     pub records: i64,
-    numbered: Option<Numbered>,
+    sequenced: Option<SequencedBatch>,
     appended_ms: Option<i64>,
 }
 
@@ -45,14 +45,14 @@ impl Scope<'_> {
         records: &[u8],
         sequences: &Sequences,
         enlisted: Result<(), ErrorCode>,
-    ) -> Result<Appending, Refusal> {
+    ) -> Result<PendingAppend, Refusal> {
         tokio::task::coop::consume_budget().await;
-        let numbered = Batch::read(records)
+        let sequenced = Batch::read(records)
             .ok()
             .filter(|(batch, _)| batch.producer_id() >= 0);
-        let turn = numbered.map(|(batch, _)| {
+        let sequence_key = sequenced.map(|(batch, _)| {
             (
-                Turn::of(batch.producer_id(), topic, partition),
+                ProducerPartition::of(batch.producer_id(), topic, partition),
                 batch.base_sequence(),
             )
         });
@@ -61,11 +61,11 @@ impl Scope<'_> {
             let stream = self.writable(&topic, partition)?;
             enlisted
                 .map_err(|error| Refusal::new(error, "the partition was not added to the transaction"))?;
-            store(self, &topic, stream, records, sequences, turn, b"").await
+            store(self, &topic, stream, records, sequences, sequence_key, b"").await
         };
         let appending = appending.await;
-        if let (Err(refusal), Some(turn)) = (&appending, turn) {
-            sequences.refused(turn, refusal.error);
+        if let (Err(refusal), Some(sequence_key)) = (&appending, sequence_key) {
+            sequences.refused(sequence_key, refusal.error);
         }
         appending
     }
@@ -77,9 +77,13 @@ impl Scope<'_> {
         partition: i32,
         records: &[u8],
         id: &[u8],
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), Refusal> {
-        self.store.streams.level_5().await?.ok_or(Error::NotAvailable)?;
+        self.store
+            .streams
+            .require_format_5()
+            .await?
+            .ok_or(Error::NotAvailable)?;
         let (topic, sequences) = (
             self.topic(topic).ok_or(Error::StreamNotFound)?,
             Sequences::default(),
@@ -87,15 +91,15 @@ impl Scope<'_> {
         let stream = self.writable(&topic, partition)?;
         store(self, &topic, stream, records, &sequences, None, id)
             .await?
-            .stored(until, &sequences)
+            .stored(deadline, &sequences)
             .await
             .map(drop)
     }
 
     fn writable(&self, topic: &Topic, partition: i32) -> Result<StreamRef, Refusal> {
         if topic.subject().is_none() {
-            let why = "the stream captures several subjects, and a record does not specify one";
-            return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why));
+            let reason = "the stream captures several subjects, and a record does not specify one";
+            return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, reason));
         }
         self.partition(Some(topic), partition, Topic::may_write)
             .map_err(|error| Refusal::new(error, ""))
@@ -104,15 +108,16 @@ impl Scope<'_> {
     /// Adds the partitions of these batches to their transaction, unless they are part of it (KIP-890).
     pub async fn enlist(&self, id: &str, topics: &[ProduceTopic<'_>]) -> Result<(), ErrorCode> {
         let mut enlistment = None;
-        for of_topic in topics {
-            let topic = self.topic(of_topic.name);
-            for of in &of_topic.partitions {
-                if let Ok(stream) = self.partition(topic.as_ref(), of.partition, Topic::may_write)
+        for produce_topic in topics {
+            let topic = self.topic(produce_topic.name);
+            for produce_partition in &produce_topic.partitions {
+                if let Ok(stream) =
+                    self.partition(topic.as_ref(), produce_partition.partition, Topic::may_write)
                     && let Some(Numbering {
                         writer,
                         is_transactional: true,
                         ..
-                    }) = Batch::read(of.records)
+                    }) = Batch::read(produce_partition.records)
                         .ok()
                         .and_then(|(batch, _)| numbering(&batch))
                     && self.store.streams.is_in_transaction(&stream, writer).await != Ok(true)
@@ -127,7 +132,7 @@ impl Scope<'_> {
         let Some(enlistment) = enlistment else {
             return Ok(());
         };
-        enlistment.give(self.store).await.map_err(|error| match error {
+        enlistment.send(self.store).await.map_err(|error| match error {
             ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
             ErrorCode::INVALID_PRODUCER_ID_MAPPING
             | ErrorCode::INVALID_REQUEST
@@ -152,25 +157,28 @@ async fn store(
     stream: StreamRef,
     records: &[u8],
     sequences: &Sequences,
-    turn: Option<(Turn, i32)>,
+    sequence_key: Option<(ProducerPartition, i32)>,
     batch_id: &[u8],
-) -> Result<Appending, Refusal> {
+) -> Result<PendingAppend, Refusal> {
     let Topics {
         streams,
         counts,
         tickets,
         ..
     } = scope.store;
-    let Taken {
+    let ValidBatch {
         batch,
         data,
         appended_ms,
         max_timestamp_ms,
-    } = validate::take(scope, topic, records).await?;
+    } = validate::validate_batch(scope, topic, records).await?;
     crate::schemas::check_batch(scope, topic, records).await?;
-    let level = streams.level_2().await.map_err(|_| Error::NotAvailable)?;
+    let format = streams
+        .require_format_2()
+        .await
+        .map_err(|_| Error::NotAvailable)?;
     while stream.is_full() {
-        tokio::time::sleep(STALL_CHECK).await;
+        tokio::time::sleep(STALL_POLL_INTERVAL).await;
     }
     count(&counts.records_in, batch.count() as u64);
     scope
@@ -181,14 +189,14 @@ async fn store(
     count(&counts.bytes_in, batch.bytes().len() as u64);
     let (subject, id) = (
         topic.subject().unwrap_or_default(),
-        turn.map(|_| number_of(&batch)),
+        sequence_key.map(|_| batch_message_id(&batch)),
     );
     let write = Write {
-        made_ms: appended_ms.unwrap_or(max_timestamp_ms),
+        produced_ms: appended_ms.unwrap_or(max_timestamp_ms),
         numbering: numbering(&batch),
         leader_epoch: streams
-            .try_level_5()
-            .map(|_| streams.place_and_epoch(&stream).1.unwrap_or(0)),
+            .try_format_5()
+            .map(|_| streams.leader_and_epoch(&stream).1.unwrap_or(0)),
         publish: Publish {
             conditions: Conditions {
                 msg_id: id.as_deref().unwrap_or(batch_id),
@@ -203,35 +211,35 @@ async fn store(
             }),
         },
     };
-    let command: &dyn Storable = match level {
+    let command: &dyn Storable = match format {
         Some(_) => &write,
         None if batch.is_transactional() => return Err(Error::NotAvailable.into()),
         None => &write.publish,
     };
-    let numbered = turn
-        .map(|turn| sequences.next(streams, &stream, turn))
+    let sequenced = sequence_key
+        .map(|sequence_key| sequences.next(streams, &stream, sequence_key))
         .transpose()?;
-    let outcome: Outcome = match &numbered {
-        Some(numbered) => Box::pin(streams.store_next(numbered.chain(), &stream, command)),
+    let outcome: Outcome = match &sequenced {
+        Some(sequenced) => Box::pin(streams.store_next(sequenced.chain(), &stream, command)),
         None => {
-            let mut publishes = PublishBatch::of(FrontId::KAFKA);
+            let mut publishes = PublishBatch::for_front(FrontId::KAFKA);
             let mut publishing = publishes.to(&stream, 1, data.len())?;
-            let (ticket, outcome) = tickets.new_one();
+            let (ticket, outcome) = tickets.issue();
             publishing.push(command, &ticket);
             publishes.send();
             Box::pin(async move { outcome.await.unwrap_or(Err(Error::OutcomeUnknown)) })
         }
     };
-    Ok(Appending {
+    Ok(PendingAppend {
         outcome,
         records: batch.count().into(),
-        numbered,
+        sequenced,
         appended_ms,
     })
 }
 
 /// The message ID of an idempotent producer's batch. It is stored, so it must not change.
-fn number_of(batch: &Batch<'_>) -> Vec<u8> {
+fn batch_message_id(batch: &Batch<'_>) -> Vec<u8> {
     let mut id = b"K".to_vec();
     id.extend_from_slice(&batch.producer_id().to_be_bytes());
     id.extend_from_slice(&batch.producer_epoch().to_be_bytes());
@@ -239,14 +247,18 @@ fn number_of(batch: &Batch<'_>) -> Vec<u8> {
     id
 }
 
-impl Appending {
+impl PendingAppend {
     /// Waits for the commit. Returns the first record's offset, and the log append time if the topic sets one.
-    pub async fn stored(self, until: Instant, sequences: &Sequences) -> Result<(i64, Option<i64>), Refusal> {
+    pub async fn stored(
+        self,
+        deadline: Instant,
+        sequences: &Sequences,
+    ) -> Result<(i64, Option<i64>), Refusal> {
         // After a timeout, the batch may or may not be stored.
-        let outcome = timeout_at(until, self.outcome).await;
+        let outcome = timeout_at(deadline, self.outcome).await;
         let outcome = outcome.unwrap_or(Err(Error::OutcomeUnknown));
-        if let Some(numbered) = &self.numbered {
-            sequences.note(numbered, outcome.as_ref().err());
+        if let Some(sequenced) = &self.sequenced {
+            sequences.on_outcome(sequenced, outcome.as_ref().err());
         }
         Ok((
             convert::offset_of(outcome?.seq) - self.records + 1,

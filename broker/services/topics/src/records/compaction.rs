@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use mainstem_record::{Reader, Truncated, Writer as _};
-use mainstem_streams::{Error, Level2, StreamRef};
+use mainstem_streams::{Error, Format2, StreamRef};
 
 use crate::records::scan::Scan;
 use crate::service::{Topics, count};
@@ -19,27 +19,27 @@ use crate::settings::Compaction;
 /// Maximum keys per round (25 MiB). The remaining records wait for the next round.
 const MAX_KEYS: usize = 900_000;
 /// Maximum sequence ranges per removal command.
-const RANGES: usize = 1024;
+const MAX_RANGES: usize = 1024;
 const VERSION: u8 = 1;
 
 /// A partition's compaction progress, stored with the partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Note {
+struct Checkpoint {
     /// Keys are unique up to `clean_seq`, and `kept` records remain in that range.
     clean_seq: u64,
     kept: u64,
     /// Tombstones up to this sequence have had no older records since `tombstones_since_ms`; 0 if there are none.
-    buried_seq: u64,
-    buried_ms: i64,
+    tombstones_seq: u64,
+    tombstones_since_ms: i64,
 }
 
-impl Note {
+impl Checkpoint {
     fn encode(self) -> Vec<u8> {
         let mut out = vec![VERSION];
-        for number in [self.clean_seq, self.kept, self.buried_seq] {
+        for number in [self.clean_seq, self.kept, self.tombstones_seq] {
             out.put_varint(number);
         }
-        out.put_signed(self.buried_ms);
+        out.put_signed(self.tombstones_since_ms);
         out
     }
 
@@ -48,8 +48,8 @@ impl Note {
         Ok(Self {
             clean_seq: reader.varint()?,
             kept: reader.varint()?,
-            buried_seq: reader.varint()?,
-            buried_ms: reader.signed()?,
+            tombstones_seq: reader.varint()?,
+            tombstones_since_ms: reader.signed()?,
         })
     }
 }
@@ -57,19 +57,19 @@ impl Note {
 /// The latest sequence of each key. Keys are identified by a 128-bit hash with a secret seed, so producers cannot force
 /// collisions.
 #[derive(Default)]
-struct Latest {
+struct KeyIndex {
     secret: RandomState,
     seqs: HashMap<[u64; 2], u64>,
 }
 
-impl Latest {
+impl KeyIndex {
     fn digest(&self, key: &[u8]) -> [u64; 2] {
         [0_u8, 1].map(|half| self.secret.hash_one((half, key)))
     }
 }
 
 /// Compacts the partitions that this node leads and that are due.
-pub(crate) async fn tend(store: Arc<Topics>) {
+pub(crate) async fn compact_all(store: Arc<Topics>) {
     for stream in store.streams.select(|config| Compaction::of(config).is_some()) {
         if let Err(error) = (Round {
             store: &store,
@@ -94,7 +94,7 @@ struct Round<'a> {
 impl Round<'_> {
     /// Returns `None` if this node does not lead the partition, or it is not compacted.
     fn settings(&self) -> Option<Compaction> {
-        self.store.streams.lead_of(self.stream)?;
+        self.store.streams.leadership_of(self.stream)?;
         Compaction::of(
             &*self
                 .store
@@ -119,42 +119,45 @@ impl Round<'_> {
         let Some(settings) = self.settings() else {
             return Ok(());
         };
-        let ends = streams.ends(self.stream.account(), self.stream.name())?;
-        let note = Note::decode(&streams.compaction_note(self.stream)?).unwrap_or_default();
-        let is_buried = note.buried_seq > 0 && self.store.now_ms() - note.buried_ms >= settings.tombstones_ms;
-        if ends.stable_seq <= note.clean_seq && !is_buried {
+        let ends = streams.bounds(self.stream.account(), self.stream.name())?;
+        let checkpoint = Checkpoint::decode(&streams.compaction_note(self.stream)?).unwrap_or_default();
+        let tombstones_expired = checkpoint.tombstones_seq > 0
+            && self.store.now_ms() - checkpoint.tombstones_since_ms >= settings.tombstones_ms;
+        if ends.stable_seq <= checkpoint.clean_seq && !tombstones_expired {
             return Ok(());
         }
-        let ripe_seq = self
+        let cleanable_seq = self
             .older_than(settings.min_lag_ms)
             .await?
             .min(ends.stable_seq)
-            .max(note.clean_seq);
-        let dirty = ripe_seq - note.clean_seq;
-        let is_worth = dirty as f64 >= settings.dirty_ratio * (dirty + note.kept.min(ends.msgs)) as f64;
-        let is_due = dirty > 0 && (is_worth || self.older_than(settings.max_lag_ms).await? > note.clean_seq);
-        if !is_due && !is_buried {
+            .max(checkpoint.clean_seq);
+        let dirty = cleanable_seq - checkpoint.clean_seq;
+        let is_dirty_enough =
+            dirty as f64 >= settings.dirty_ratio * (dirty + checkpoint.kept.min(ends.msgs)) as f64;
+        let is_due = dirty > 0
+            && (is_dirty_enough || self.older_than(settings.max_lag_ms).await? > checkpoint.clean_seq);
+        if !is_due && !tombstones_expired {
             return Ok(());
         }
-        let level = streams.level_2().await?.ok_or(Error::NotAvailable)?;
-        let (latest, clean_seq) = self.find_latest(note.clean_seq + 1, ripe_seq).await?;
+        let format = streams.require_format_2().await?.ok_or(Error::NotAvailable)?;
+        let (latest, clean_seq) = self.find_latest(checkpoint.clean_seq + 1, cleanable_seq).await?;
         self.remove(
-            level,
+            format,
             &latest,
-            Note {
+            Checkpoint {
                 clean_seq,
                 kept: 0,
-                ..note
+                ..checkpoint
             },
-            is_buried,
+            tombstones_expired,
         )
         .await
     }
 
     /// Maps keys to their latest sequence. Also returns the last sequence covered, which is below `to` if the key limit was
     /// reached.
-    async fn find_latest(&self, from: u64, mut to: u64) -> Result<(Latest, u64), Error> {
-        let mut latest = Latest::default();
+    async fn find_latest(&self, from: u64, mut to: u64) -> Result<(KeyIndex, u64), Error> {
+        let mut latest = KeyIndex::default();
         let mut scan = Scan::new(&self.store.streams, self.stream, from, to);
         while scan
             .next(i64::MIN, |record| {
@@ -174,27 +177,27 @@ impl Round<'_> {
 
     async fn remove(
         &self,
-        level: Level2,
-        latest: &Latest,
-        mut note: Note,
-        is_buried: bool,
+        format: Format2,
+        latest: &KeyIndex,
+        mut checkpoint: Checkpoint,
+        tombstones_expired: bool,
     ) -> Result<(), Error> {
-        let buried_seq = if is_buried {
-            std::mem::take(&mut note.buried_seq)
+        let tombstones_seq = if tombstones_expired {
+            std::mem::take(&mut checkpoint.tombstones_seq)
         } else {
             0
         };
-        let mut scan = Scan::new(&self.store.streams, self.stream, 1, note.clean_seq);
+        let mut scan = Scan::new(&self.store.streams, self.stream, 1, checkpoint.clean_seq);
         let (mut ranges, mut has_tombstones) = (Vec::<(u64, u64)>::new(), false);
         loop {
-            let goes_on = scan.next(i64::MIN, |record| {
+            let has_more = scan.next(i64::MIN, |record| {
                 let is_tombstone = record.key.is_some() && !record.has_value;
                 let last = record.key.and_then(|key| latest.seqs.get(&latest.digest(key)));
-                let goes =
-                    last.is_some_and(|last| *last > record.seq) || (is_tombstone && record.seq <= buried_seq);
+                let is_removed = last.is_some_and(|last| *last > record.seq)
+                    || (is_tombstone && record.seq <= tombstones_seq);
                 match ranges.last_mut() {
-                    _ if !goes => {
-                        note.kept += 1;
+                    _ if !is_removed => {
+                        checkpoint.kept += 1;
                         has_tombstones |= is_tombstone;
                     }
                     Some((_, last)) if *last + 1 == record.seq => *last = record.seq,
@@ -202,28 +205,29 @@ impl Round<'_> {
                 }
                 ControlFlow::Continue(())
             });
-            let goes_on = goes_on.await?;
-            if ranges.len() >= RANGES || !goes_on {
-                for some in std::mem::take(&mut ranges).chunks(RANGES) {
+            let has_more = has_more.await?;
+            if ranges.len() >= MAX_RANGES || !has_more {
+                for chunk in std::mem::take(&mut ranges).chunks(MAX_RANGES) {
                     self.settings().ok_or(Error::NotAvailable)?;
                     let removed = self
                         .store
                         .streams
-                        .compact(level, self.stream.id(), some.to_vec(), b"")
+                        .compact(format, self.stream.id(), chunk.to_vec(), b"")
                         .await?;
                     count(&self.store.counts.compacted, removed);
                 }
             }
-            if !goes_on {
+            if !has_more {
                 break;
             }
         }
-        if has_tombstones && note.buried_seq == 0 {
-            (note.buried_seq, note.buried_ms) = (note.clean_seq, self.store.now_ms());
+        if has_tombstones && checkpoint.tombstones_seq == 0 {
+            (checkpoint.tombstones_seq, checkpoint.tombstones_since_ms) =
+                (checkpoint.clean_seq, self.store.now_ms());
         }
         self.store
             .streams
-            .compact(level, self.stream.id(), Vec::new(), &note.encode())
+            .compact(format, self.stream.id(), Vec::new(), &checkpoint.encode())
             .await
             .map(drop)
     }
@@ -237,9 +241,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn notes_come_back(clean_seq: u64, kept: u64, buried_seq: u64, buried_ms: i64) {
-            let note = Note { clean_seq, kept, buried_seq, buried_ms };
-            prop_assert_eq!(Note::decode(&note.encode()), Ok(note));
+        fn notes_come_back(clean_seq: u64, kept: u64, tombstones_seq: u64, tombstones_since_ms: i64) {
+            let checkpoint = Checkpoint { clean_seq, kept, tombstones_seq, tombstones_since_ms };
+            prop_assert_eq!(Checkpoint::decode(&checkpoint.encode()), Ok(checkpoint));
         }
     }
 }

@@ -6,49 +6,49 @@ use std::ops::ControlFlow;
 
 use mainstem_message::kafka;
 use mainstem_record::{Batch as Stored, Native, Origin};
-use mainstem_streams::Fetched;
-use wire_kafka::{Batch, BatchBuilder, Compression, Entry, InvalidRecords, Record, Seen};
+use mainstem_streams::FetchedRecord;
+use wire_kafka::{Batch, BatchBuilder, Compression, InvalidRecords, NextRecord, Record, RecordContents};
 
 use super::decode::{INLINE_BYTES, MAX_RECORD_BYTES, STORED_BYTES, read};
 
 /// The record header for a subject that is not the key.
-const SUBJECT: &[u8] = b"Mainstem-Subject";
+const SUBJECT_HEADER: &[u8] = b"Mainstem-Subject";
 
 /// Visits a batch's records as messages, starting at index `from`. Returns the number of unreadable records that were skipped.
-pub fn unpack(stored: &Stored<'_>, from: u32, show: Show<'_>) -> u64 {
-    unpack_within(stored, from, STORED_BYTES, show).unwrap_or_default()
+pub fn unpack(stored: &Stored<'_>, from: u32, visit: MessageVisitor<'_>) -> u64 {
+    unpack_within(stored, from, STORED_BYTES, visit).unwrap_or_default()
 }
 
 /// Like [`unpack`], but returns `None` if the batch is too large to decompress on an async task.
-pub fn try_unpack(stored: &Stored<'_>, from: u32, show: Show<'_>) -> Option<u64> {
-    unpack_within(stored, from, INLINE_BYTES, show)
+pub fn try_unpack(stored: &Stored<'_>, from: u32, visit: MessageVisitor<'_>) -> Option<u64> {
+    unpack_within(stored, from, INLINE_BYTES, visit)
 }
 
-type Show<'a> = &'a mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>;
+type MessageVisitor<'a> = &'a mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>;
 
-fn unpack_within(stored: &Stored<'_>, from: u32, limit: usize, show: Show<'_>) -> Option<u64> {
+fn unpack_within(stored: &Stored<'_>, from: u32, limit: usize, visit: MessageVisitor<'_>) -> Option<u64> {
     if stored.origin != Origin::KAFKA {
         return Some(u64::from(stored.messages.saturating_sub(from)));
     }
-    let mut passed_over = 0;
+    let mut skipped = 0;
     let mut number = 0;
-    let mut each = |this: u32, seen: Seen<'_>| {
-        number = this + 1;
+    let mut each = |index: u32, seen: NextRecord<'_>| {
+        number = index + 1;
         match seen {
-            _ if this < from => ControlFlow::Continue(()),
-            Seen::TooLarge => {
-                passed_over += 1;
+            _ if index < from => ControlFlow::Continue(()),
+            NextRecord::TooLarge => {
+                skipped += 1;
                 ControlFlow::Continue(())
             }
-            Seen::Record(record) => {
+            NextRecord::Record(record) => {
                 let message = Native {
                     origin: Origin::KAFKA,
                     subject: stored.subject,
-                    headers: &block(&record),
+                    headers: &header_block(&record),
                     properties: b"",
                     payload: record.value.unwrap_or_default(),
                 };
-                show(this, message)
+                visit(index, message)
             }
         }
     };
@@ -57,13 +57,13 @@ fn unpack_within(stored: &Stored<'_>, from: u32, limit: usize, show: Show<'_>) -
             return None;
         }
         tracing::warn!("skipping records of a batch: {error}");
-        passed_over += u64::from(stored.messages.saturating_sub(number.max(from)));
+        skipped += u64::from(stored.messages.saturating_sub(number.max(from)));
     }
-    Some(passed_over)
+    Some(skipped)
 }
 
 /// The header block for a record's key and headers; empty if it has neither.
-pub(crate) fn block(record: &Record<'_>) -> Vec<u8> {
+pub(crate) fn header_block(record: &Record<'_>) -> Vec<u8> {
     kafka::encode(
         record.key,
         record.headers().map(|header| (header.name, header.value)),
@@ -71,21 +71,27 @@ pub(crate) fn block(record: &Record<'_>) -> Vec<u8> {
 }
 
 /// Appends a message to a batch as a record at its own offset.
-pub(crate) fn pack(builder: &mut BatchBuilder, of: &Fetched, subject: &[u8], block: &[u8], payload: &[u8]) {
+pub(crate) fn pack(
+    builder: &mut BatchBuilder,
+    fetched: &FetchedRecord,
+    subject: &[u8],
+    block: &[u8],
+    payload: &[u8],
+) {
     let decoded = kafka::decode(block);
     let mut headers: Vec<_> = decoded
         .headers
         .iter()
         .map(|(name, value)| (&**name, Some(&**value)))
         .collect();
-    headers.extend(decoded.key.is_some().then_some((SUBJECT, Some(subject))));
-    let entry = Entry {
-        timestamp_ms: (of.timestamp_ns / 1_000_000) as i64,
+    headers.extend(decoded.key.is_some().then_some((SUBJECT_HEADER, Some(subject))));
+    let entry = RecordContents {
+        timestamp_ms: (fetched.timestamp_ns / 1_000_000) as i64,
         key: Some(decoded.key.as_deref().unwrap_or(subject)),
         value: Some(payload),
         headers: &headers,
     };
-    builder.push(offset_of(of.first_seq), &entry);
+    builder.push(offset_of(fetched.first_seq), &entry);
 }
 
 /// Converts a stream sequence to a Kafka offset.
@@ -97,15 +103,15 @@ pub(crate) fn offset_of(seq: u64) -> i64 {
 /// the record that exceeds `max_bytes`. `limit` is as in [`read`].
 ///
 /// If the batch is malformed, the records before the fault are kept.
-pub(crate) fn without(
+pub(crate) fn rebuild_without(
     data: &[u8],
     first_seq: u64,
-    gone: &[u64],
+    deleted: &[u64],
     max_bytes: usize,
     limit: usize,
 ) -> Result<Vec<u8>, InvalidRecords> {
     let mut builder = BatchBuilder::new(offset_of(first_seq));
-    if let Err(error) = copy_records(&mut builder, data, first_seq, gone, max_bytes, limit) {
+    if let Err(error) = copy_records(&mut builder, data, first_seq, deleted, max_bytes, limit) {
         if builder.is_empty() || (limit == INLINE_BYTES && matches!(error, InvalidRecords::TooLarge)) {
             return Err(error);
         }
@@ -118,36 +124,36 @@ pub(crate) fn without(
 }
 
 /// As [`Outlet::thin`](mainstem_streams::Outlet::thin).
-pub fn thin(stored: &Stored<'_>, gone: &[u64]) -> Option<Vec<u8>> {
+pub fn thin(stored: &Stored<'_>, deleted: &[u64]) -> Option<Vec<u8>> {
     let (batch, _) = Batch::read(stored.data)
         .ok()
         .filter(|_| stored.origin == Origin::KAFKA)?;
-    if is_without(&batch, gone) {
+    if omits_exactly(&batch, deleted) {
         return None;
     }
-    let left = rebuilt(stored.data, 0, gone, MAX_RECORD_BYTES, STORED_BYTES).ok()??;
-    let left = match batch.compression().ok()? {
-        Compression::None => left.finish(),
-        _ => left.finish_compressed(Compression::Gzip, Some(3)).ok()?,
+    let remaining = rebuild(stored.data, 0, deleted, MAX_RECORD_BYTES, STORED_BYTES).ok()??;
+    let remaining = match batch.compression().ok()? {
+        Compression::None => remaining.finish(),
+        _ => remaining.finish_compressed(Compression::Gzip, Some(3)).ok()?,
     };
     // Keep the original if a record was too large to read, since it would be lost.
-    is_without(&Batch::read(&left).ok()?.0, gone).then_some(left)
+    omits_exactly(&Batch::read(&remaining).ok()?.0, deleted).then_some(remaining)
 }
 
 /// Whether the batch already omits the deleted records, and no others.
-pub(crate) fn is_without(batch: &Batch<'_>, gone: &[u64]) -> bool {
-    batch.count() as usize + gone.len() == batch.last_offset_delta() as usize + 1
+pub(crate) fn omits_exactly(batch: &Batch<'_>, deleted: &[u64]) -> bool {
+    batch.count() as usize + deleted.len() == batch.last_offset_delta() as usize + 1
 }
 
-pub(super) fn rebuilt(
+pub(super) fn rebuild(
     data: &[u8],
     first_seq: u64,
-    gone: &[u64],
+    deleted: &[u64],
     max_bytes: usize,
     limit: usize,
 ) -> Result<Option<BatchBuilder>, InvalidRecords> {
     let mut builder = BatchBuilder::new(offset_of(first_seq));
-    copy_records(&mut builder, data, first_seq, gone, max_bytes, limit)?;
+    copy_records(&mut builder, data, first_seq, deleted, max_bytes, limit)?;
     Ok((builder.len() <= max_bytes).then_some(builder))
 }
 
@@ -156,22 +162,22 @@ fn copy_records(
     builder: &mut BatchBuilder,
     data: &[u8],
     first_seq: u64,
-    gone: &[u64],
+    deleted: &[u64],
     max_bytes: usize,
     limit: usize,
 ) -> Result<(), InvalidRecords> {
     let (batch, _) = Batch::read(data)?;
     if batch.has_append_time() {
-        builder.has_append_time();
+        builder.use_append_time();
     }
     let copied = read(data, limit, &mut |number, seen| {
         let seq = first_seq + u64::from(number);
-        if let (Seen::Record(record), false) = (seen, gone.binary_search(&seq).is_ok()) {
+        if let (NextRecord::Record(record), false) = (seen, deleted.binary_search(&seq).is_ok()) {
             let headers: Vec<_> = record
                 .headers()
                 .map(|header| (header.name, header.value))
                 .collect();
-            let entry = Entry {
+            let entry = RecordContents {
                 timestamp_ms: batch.timestamp_ms(&record),
                 key: record.key,
                 value: record.value,
@@ -185,7 +191,7 @@ fn copy_records(
         }
     });
     if builder.len() <= max_bytes {
-        builder.covers(offset_of(first_seq) + i64::from(batch.last_offset_delta()));
+        builder.set_last_offset(offset_of(first_seq) + i64::from(batch.last_offset_delta()));
     }
     copied
 }
@@ -201,7 +207,7 @@ mod tests {
         let mut builder = BatchBuilder::new(0);
         for (value, offset) in values.iter().zip(0..) {
             let headers: [(&[u8], Option<&[u8]>); 2] = [(b"a", Some(b"1")), (b"a", Some(b" 2\n"))];
-            let entry = Entry {
+            let entry = RecordContents {
                 timestamp_ms: 1000 + offset,
                 key: Some(b"\xff%20"),
                 value: Some(value.as_bytes()),
@@ -212,7 +218,7 @@ mod tests {
         builder.finish()
     }
 
-    fn shown(data: &[u8], from: u32, most: usize) -> (Vec<(u32, String, String)>, u64) {
+    fn unpacked(data: &[u8], from: u32, limit: usize) -> (Vec<(u32, String, String)>, u64) {
         let stored = Stored {
             origin: Origin::KAFKA,
             messages: 3,
@@ -221,7 +227,7 @@ mod tests {
             data,
         };
         let mut all = Vec::new();
-        let passed_over = unpack(&stored, from, &mut |number, message| {
+        let skipped = unpack(&stored, from, &mut |number, message| {
             assert_eq!((message.subject, message.origin), (&b"t"[..], Origin::KAFKA));
             let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
             all.push((
@@ -229,30 +235,30 @@ mod tests {
                 text(message.payload),
                 text(&mainstem_message::nats::decode(message.headers)),
             ));
-            match all.len() == most {
+            match all.len() == limit {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),
             }
         });
-        (all, passed_over)
+        (all, skipped)
     }
 
     #[test]
-    fn others_see_records_as_messages() {
+    fn records_unpack_as_messages() {
         let data = batch(&["x", "y", "z"]);
         let block = "NATS/1.0\r\nKafka-Key: %FF%2520\r\na: 1\r\na: %202%0A\r\n\r\n";
         let message = |number, payload: &str| (number, payload.to_owned(), block.to_owned());
         assert_eq!(
-            shown(&data, 0, 9),
+            unpacked(&data, 0, 9),
             (vec![message(0, "x"), message(1, "y"), message(2, "z")], 0)
         );
-        assert_eq!(shown(&data, 1, 1), (vec![message(1, "y")], 0));
-        assert_eq!(shown(&data[..70], 1, 9), (vec![], 2));
+        assert_eq!(unpacked(&data, 1, 1), (vec![message(1, "y")], 0));
+        assert_eq!(unpacked(&data[..70], 1, 9), (vec![], 2));
     }
 
     #[test]
     fn records_of_a_thinned_batch_keep_their_numbers() {
-        let thinned = |data: &[u8], gone: &[u64]| {
+        let thinned = |data: &[u8], deleted: &[u64]| {
             thin(
                 &Stored {
                     origin: Origin::KAFKA,
@@ -260,22 +266,22 @@ mod tests {
                     data,
                     ..Stored::default()
                 },
-                gone,
+                deleted,
             )
         };
         let plain = batch(&["x", "y", "z"]);
-        let packed = rebuilt(&plain, 1, &[], usize::MAX, STORED_BYTES)
+        let packed = rebuild(&plain, 1, &[], usize::MAX, STORED_BYTES)
             .unwrap()
             .unwrap()
             .finish_compressed(Compression::Gzip, Some(3))
             .unwrap();
         for data in [plain, packed] {
-            let (all, _) = shown(&data, 0, 9);
+            let (all, _) = unpacked(&data, 0, 9);
             let once = thinned(&data, &[0]).unwrap();
-            assert_eq!(shown(&once, 0, 9), (all[1..].to_vec(), 0));
+            assert_eq!(unpacked(&once, 0, 9), (all[1..].to_vec(), 0));
             assert_eq!(thinned(&once, &[0]), None);
             let twice = thinned(&once, &[0, 2]).unwrap();
-            assert_eq!(shown(&twice, 1, 9), (all[1..2].to_vec(), 0));
+            assert_eq!(unpacked(&twice, 1, 9), (all[1..2].to_vec(), 0));
         }
     }
 
@@ -286,11 +292,11 @@ mod tests {
         // The length of the third record becomes -1.
         data[batch(&["x", "y"]).len()] = 1;
         assert!(is_well_formed(&data, INLINE_BYTES).is_err());
-        let left = without(&data, 1, &[], usize::MAX, INLINE_BYTES).unwrap();
-        assert!(is_well_formed(&left, INLINE_BYTES).unwrap());
-        let (left, _) = Batch::read(&left).unwrap();
-        assert_eq!((left.count(), left.last_offset_delta()), (2, 2));
-        assert!(without(&data, 1, &[1, 2], usize::MAX, INLINE_BYTES).is_err());
+        let remaining = rebuild_without(&data, 1, &[], usize::MAX, INLINE_BYTES).unwrap();
+        assert!(is_well_formed(&remaining, INLINE_BYTES).unwrap());
+        let (remaining, _) = Batch::read(&remaining).unwrap();
+        assert_eq!((remaining.count(), remaining.last_offset_delta()), (2, 2));
+        assert!(rebuild_without(&data, 1, &[1, 2], usize::MAX, INLINE_BYTES).is_err());
     }
 
     #[test]
@@ -307,20 +313,20 @@ mod tests {
     }
 
     #[test]
-    fn what_was_removed_is_in_no_batch() {
+    fn rebuilt_batch_omits_deleted_records() {
         let data = batch(&["x", "y", "z"]);
-        let left = without(&data, 8, &[8, 10], 100, STORED_BYTES).unwrap();
-        let cut = without(&data, 8, &[], 100, STORED_BYTES).unwrap();
-        assert!(cut.len() > 100);
-        assert_eq!(Batch::read(&cut).unwrap().0.last_offset_delta(), 1);
-        let (batch, _) = Batch::read(&left).unwrap();
+        let remaining = rebuild_without(&data, 8, &[8, 10], 100, STORED_BYTES).unwrap();
+        let truncated = rebuild_without(&data, 8, &[], 100, STORED_BYTES).unwrap();
+        assert!(truncated.len() > 100);
+        assert_eq!(Batch::read(&truncated).unwrap().0.last_offset_delta(), 1);
+        let (batch, _) = Batch::read(&remaining).unwrap();
         assert_eq!(
             (batch.base_offset(), batch.last_offset_delta(), batch.count()),
             (7, 2, 1)
         );
         assert_eq!(batch.max_timestamp_ms(), 1001);
         let mut records = Records::new(&batch, 100).unwrap();
-        let Some(Seen::Record(record)) = records.next().unwrap() else {
+        let Some(NextRecord::Record(record)) = records.next().unwrap() else {
             panic!("one is left")
         };
         assert_eq!((record.value, record.headers().count()), (Some(&b"y"[..]), 2));

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use mainstem_streams::{Error, Streams};
-use wire_kafka::{Batch, Compression, InvalidBatch, InvalidRecords, Records, Seen};
+use wire_kafka::{Batch, Compression, InvalidBatch, InvalidRecords, NextRecord, Records};
 
 /// Maximum bytes that an async task may decompress inline.
 pub(crate) const INLINE_BYTES: usize = 4 << 20;
@@ -17,7 +17,7 @@ const VALIDATED_BYTES: u64 = 2 << 30;
 /// Longer records are not converted for other protocols.
 pub(crate) const MAX_RECORD_BYTES: usize = 64 << 20;
 /// A task yields after a batch that took this long.
-const SLOW: Duration = Duration::from_micros(200);
+const YIELD_THRESHOLD: Duration = Duration::from_micros(200);
 
 /// Calls `decode` with a batch and a decompression limit. If the batch is too large for an async task, calls it again on the
 /// decompression thread.
@@ -29,7 +29,7 @@ pub(crate) async fn bounded<T: Send + 'static>(
     tokio::task::coop::consume_budget().await;
     let start = Instant::now();
     let decoded = decode(data, INLINE_BYTES);
-    if start.elapsed() > SLOW {
+    if start.elapsed() > YIELD_THRESHOLD {
         tokio::task::yield_now().await;
     }
     match decoded {
@@ -45,11 +45,11 @@ pub(crate) fn is_well_formed(data: &[u8], limit: usize) -> Result<bool, InvalidR
     let (batch, _) = Batch::read(data)?;
     let mut records = Records::new(&batch, STORED_BYTES)?.decompressing_up_to(VALIDATED_BYTES);
     if limit == INLINE_BYTES && batch.compression()? != Compression::None {
-        records = records.limited(limit);
+        records = records.with_max_bytes(limit);
     }
     let has_gaps = batch.count() <= batch.last_offset_delta();
     for number in 0..i64::from(batch.count()) {
-        if !matches!(records.next()?, Some(Seen::Record(record)) if has_gaps || record.offset_delta == number)
+        if !matches!(records.next()?, Some(NextRecord::Record(record)) if has_gaps || record.offset_delta == number)
         {
             return Ok(false);
         }
@@ -62,16 +62,16 @@ pub(crate) fn is_well_formed(data: &[u8], limit: usize) -> Result<bool, InvalidR
 pub(crate) fn read(
     data: &[u8],
     limit: usize,
-    each: &mut dyn FnMut(u32, Seen<'_>) -> ControlFlow<()>,
+    each: &mut dyn FnMut(u32, NextRecord<'_>) -> ControlFlow<()>,
 ) -> Result<(), InvalidRecords> {
     let (batch, _) = Batch::read(data)?;
-    let mut records = Records::new(&batch, MAX_RECORD_BYTES)?.limited(limit.max(data.len()));
+    let mut records = Records::new(&batch, MAX_RECORD_BYTES)?.with_max_bytes(limit.max(data.len()));
     // Only batches that this broker rebuilt have gaps. In a producer's batch, use each record's position and ignore its offset
     // delta.
     let has_gaps = batch.count() <= batch.last_offset_delta();
     let mut number = 0;
     while let Some(seen) = records.next()? {
-        if let (Seen::Record(record), true) = (&seen, has_gaps) {
+        if let (NextRecord::Record(record), true) = (&seen, has_gaps) {
             number = record.offset_delta as u32;
         }
         if each(number, seen).is_break() {

@@ -18,7 +18,7 @@ pub struct Epochs {
 }
 
 pub(crate) fn current(streams: &Streams, stream: &StreamRef) -> Option<i32> {
-    streams.place_and_epoch(stream).1?.try_into().ok()
+    streams.leader_and_epoch(stream).1?.try_into().ok()
 }
 
 impl Epochs {
@@ -34,7 +34,7 @@ impl Epochs {
     }
 
     /// The epoch in which an offset was or will be written.
-    pub fn of(&self, offset: i64) -> i32 {
+    pub fn at_offset(&self, offset: i64) -> i32 {
         let epoch = match offset < self.end {
             true => self
                 .starts
@@ -62,10 +62,10 @@ impl Epochs {
             Some(current) if epoch < current => {
                 let (earlier, later) = self
                     .starts
-                    .split_at(self.starts.partition_point(|(of, _)| *of <= epoch));
-                let next = later.first().filter(|(of, _)| *of <= current);
+                    .split_at(self.starts.partition_point(|(at_offset, _)| *at_offset <= epoch));
+                let next = later.first().filter(|(at_offset, _)| *at_offset <= current);
                 (
-                    earlier.last().map_or(epoch, |(of, _)| *of),
+                    earlier.last().map_or(epoch, |(at_offset, _)| *at_offset),
                     next.map_or(self.end, |(_, start)| *start),
                 )
             }
@@ -92,7 +92,7 @@ impl Scope<'_> {
 
     /// The epochs of a partition that this node leads, as recent as a preceding [`find_offset`](Self::find_offset).
     pub fn epochs(&self, topic: Option<&Topic>, partition: i32) -> Result<Epochs, ErrorCode> {
-        let (stream, ends) = self.led(topic, partition)?;
+        let (stream, ends) = self.led_partition(topic, partition)?;
         Epochs::read(&self.store.streams, &stream, ends.last_seq)
     }
 }
@@ -109,7 +109,7 @@ mod tests {
             end: 20,
         };
         assert_eq!(
-            [-1, 4, 5, 9, 10, 20].map(|offset| epochs.of(offset)),
+            [-1, 4, 5, 9, 10, 20].map(|offset| epochs.at_offset(offset)),
             [-1, -1, 2, 2, 4, 6]
         );
         assert_eq!(
@@ -123,6 +123,6 @@ mod tests {
         assert_eq!(Epochs::default().predates_validation(0), None);
         // Disaster recovery has reset the current epoch.
         epochs.current = Some(3);
-        assert_eq!((epochs.of(10), epochs.end_of(2)), (-1, (2, 20)));
+        assert_eq!((epochs.at_offset(10), epochs.end_of(2)), (-1, (2, 20)));
     }
 }

@@ -1,11 +1,11 @@
 //! Fetch: the partition's leader returns batches as they are stored.
 
 use bytes::Bytes;
-use mainstem_core::auth::Reach;
+use mainstem_core::auth::WildcardScope;
 use mainstem_record::Origin;
-use mainstem_streams::{Ends, Error, Fetched, Kept, StreamRef, Streams};
+use mainstem_streams::{Error, FetchedRecord, RecordContent, StreamBounds, StreamRef, Streams};
 use wire_kafka::messages::FetchedPartition;
-use wire_kafka::{Batch, BatchBuilder, Entry, ErrorCode};
+use wire_kafka::{Batch, BatchBuilder, ErrorCode, RecordContents};
 
 use super::{Epochs, convert, decode};
 use crate::error::code;
@@ -26,26 +26,26 @@ pub enum Isolation {
 /// One pass over partitions that share a size limit.
 pub struct Fetch {
     /// Remaining byte budget. With `None`, no records are read.
-    room: Option<usize>,
+    budget: Option<usize>,
     isolation: Isolation,
     pub bytes: usize,
     /// Some partition has more records than were returned.
     pub is_full: bool,
     /// The streams that were read, and the last sequence of each.
     pub ends: Vec<(StreamRef, u64)>,
-    pub rest: Option<Rest>,
+    pub read_ahead: Option<ReadAhead>,
     /// The number of records read, by topic. The caller counts them if it sends them.
     pub consumed: Vec<(String, u64)>,
 }
 
 /// The first partition's records that did not fit in a response. The client will probably fetch them next.
-pub struct Rest {
+pub struct ReadAhead {
     stream: StreamRef,
     from: u64,
     bytes: u64,
 }
 
-impl Rest {
+impl ReadAhead {
     /// Prefetches the records from disk while the client processes the response.
     pub async fn read_ahead(self, streams: &Streams) {
         let Self { stream, from, bytes } = self;
@@ -57,7 +57,7 @@ impl Rest {
 
 impl Isolation {
     /// The last visible sequence.
-    pub(crate) fn last_seq(self, ends: &Ends) -> u64 {
+    pub(crate) fn last_seq(self, ends: &StreamBounds) -> u64 {
         match self {
             Self::ReadUncommitted => ends.last_seq,
             Self::ReadCommitted => ends.stable_seq,
@@ -69,12 +69,12 @@ impl Fetch {
     /// The first batch is returned even if it exceeds `max_bytes`. With `None`, only offsets are returned.
     pub fn new(max_bytes: Option<usize>, isolation: Isolation) -> Self {
         Self {
-            room: max_bytes,
+            budget: max_bytes,
             isolation,
             bytes: 0,
             is_full: false,
             ends: Vec::new(),
-            rest: None,
+            read_ahead: None,
             consumed: Vec::new(),
         }
     }
@@ -89,7 +89,7 @@ impl Fetch {
         max_bytes: usize,
     ) -> Result<FetchedPartition, ErrorCode> {
         tokio::task::coop::consume_budget().await;
-        let (mut stream, mut ends) = scope.led(topic, partition)?;
+        let (mut stream, mut ends) = scope.led_partition(topic, partition)?;
         let from = offset.saturating_add(1);
         if from > ends.last_seq as i64 + 1 {
             // The previous leader may have acknowledged records that this node has not applied yet.
@@ -99,17 +99,17 @@ impl Fetch {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
         let last = self.isolation.last_seq(&ends);
-        let mut records = Records {
-            room: self.room.unwrap_or(0).min(max_bytes),
-            is_first: self.bytes == 0 && self.room.is_some(),
+        let mut records = RecordCollector {
+            budget: self.budget.unwrap_or(0).min(max_bytes),
+            is_first: self.bytes == 0 && self.budget.is_some(),
             validated_since_ms: scope.store.validated_since_ms.get().copied(),
-            ..Records::default()
+            ..RecordCollector::default()
         };
         if from as u64 <= last {
             let streams = &scope.store.streams;
             records.epochs = Epochs::read(streams, &stream, ends.last_seq)?;
             let read = records.read(scope, &stream, from as u64, last).await;
-            records.close();
+            records.finish_packed();
             match read {
                 Ok(()) => {}
                 // Return the records read before the failure; the next fetch reports it.
@@ -121,11 +121,11 @@ impl Fetch {
             }
         }
         self.is_full |= records.is_full;
-        if let (None, Some(from)) = (&self.rest, records.left_out) {
-            let (stream, bytes) = (stream.clone(), records.room as u64);
-            self.rest = Some(Rest { stream, from, bytes });
+        if let (None, Some(from)) = (&self.read_ahead, records.first_omitted) {
+            let (stream, bytes) = (stream.clone(), records.budget as u64);
+            self.read_ahead = Some(ReadAhead { stream, from, bytes });
         }
-        self.room = self.room.map(|room| room.saturating_sub(records.bytes));
+        self.budget = self.budget.map(|budget| budget.saturating_sub(records.bytes));
         self.bytes += records.bytes;
         self.consumed.extend(
             topic
@@ -146,24 +146,24 @@ impl Fetch {
 
 /// Collects one partition's records for a response, up to a size limit.
 #[derive(Default)]
-struct Records {
+struct RecordCollector {
     pieces: Vec<Bytes>,
     /// Records from the requested offset on.
     count: u64,
     bytes: usize,
-    room: usize,
+    budget: usize,
     /// The response is still empty, so the first batch is included whatever its size.
     is_first: bool,
     is_full: bool,
     /// The sequence of the first record that did not fit.
-    left_out: Option<u64>,
+    first_omitted: Option<u64>,
     /// The batch being built from messages of other protocols.
     packed: Option<BatchBuilder>,
     epochs: Epochs,
     validated_since_ms: Option<i64>,
 }
 
-impl Records {
+impl RecordCollector {
     async fn read(
         &mut self,
         scope: &Scope<'_>,
@@ -172,15 +172,18 @@ impl Records {
         last: u64,
     ) -> Result<(), Error> {
         let (streams, mut next) = (&scope.store.streams, from);
-        while !self.is_full && next <= last && (self.room > 0 || self.is_first) {
-            let room = self.room.saturating_sub(self.bytes) as u64;
-            let mut found = streams.fetch(stream.account(), stream.name(), next, room).await?;
+        while !self.is_full && next <= last && (self.budget > 0 || self.is_first) {
+            let budget = self.budget.saturating_sub(self.bytes) as u64;
+            let mut found = streams
+                .fetch(stream.account(), stream.name(), next, budget)
+                .await?;
             found.retain(|record| record.last_seq <= last);
             let end = found.last().map_or(last, |record| record.last_seq);
             // The stream may hold subjects that it no longer captures.
             found.retain(|record| {
-                let (Kept::Message { subject, .. } | Kept::Batch { subject, .. }) = &record.kept;
-                !scope.principal.denies_any(subject, Reach::All)
+                let (RecordContent::Message { subject, .. } | RecordContent::Batch { subject, .. }) =
+                    &record.content;
+                !scope.principal.denies_any(subject, WildcardScope::All)
             });
             if found.is_empty() {
                 self.skip(from, end, streams.has_transactions(stream).await?);
@@ -191,11 +194,11 @@ impl Records {
                     Box::pin(self.add_parsed(streams, &record, data, from)).await?;
                 }
                 if self.is_full {
-                    self.left_out = Some(record.first_seq);
+                    self.first_omitted = Some(record.first_seq);
                     break;
                 }
-                let gone = record.gone.iter().filter(|seq| **seq >= from).count() as u64;
-                self.count += (record.last_seq + 1).saturating_sub(record.first_seq.max(from) + gone);
+                let deleted = record.deleted.iter().filter(|seq| **seq >= from).count() as u64;
+                self.count += (record.last_seq + 1).saturating_sub(record.first_seq.max(from) + deleted);
             }
             next = end + 1;
         }
@@ -208,31 +211,31 @@ impl Records {
 
     /// Adds a stored record. If it is a batch that must be parsed first, because it has deleted records or was never validated,
     /// returns it instead.
-    fn add<'a>(&mut self, record: &'a Fetched) -> Option<&'a Bytes> {
-        match &record.kept {
-            Kept::Message {
+    fn add<'a>(&mut self, record: &'a FetchedRecord) -> Option<&'a Bytes> {
+        match &record.content {
+            RecordContent::Message {
                 subject,
                 headers,
                 payload,
             } => {
                 let len = subject.len() + headers.len() + payload.len();
                 let waiting = self.packed.as_ref().map_or(0, BatchBuilder::len);
-                if self.has_room(waiting + len, waiting > 0) {
+                if self.fits(waiting + len, waiting > 0) {
                     let offset = convert::offset_of(record.first_seq);
                     let packed = self.packed.get_or_insert_with(|| BatchBuilder::new(offset));
                     convert::pack(packed, record, subject, headers, payload);
                     if packed.len() >= PACKED_BYTES {
-                        self.close();
+                        self.finish_packed();
                     }
                 }
             }
-            Kept::Batch { origin, data, .. } if *origin == Origin::KAFKA => {
-                self.close();
+            RecordContent::Batch { origin, data, .. } if *origin == Origin::KAFKA => {
+                self.finish_packed();
                 let (batch, _) = Batch::read(data).ok()?;
-                if !convert::is_without(&batch, &record.gone) {
+                if !convert::omits_exactly(&batch, &record.deleted) {
                     return Some(data);
                 }
-                if self.has_room(data.len(), false) {
+                if self.fits(data.len(), false) {
                     let offset = convert::offset_of(record.first_seq);
                     let stored_ms = (record.timestamp_ns / 1_000_000) as i64;
                     let is_old = self
@@ -245,13 +248,13 @@ impl Records {
                 }
             }
             // Batches in other formats cannot be read here.
-            Kept::Batch { .. } => {}
+            RecordContent::Batch { .. } => {}
         }
         None
     }
 
     fn push_stored(&mut self, batch: &Batch<'_>, data: &Bytes, offset: i64) {
-        let placed = batch.placed(offset, self.epochs.of(offset));
+        let placed = batch.prefix_with_offset(offset, self.epochs.at_offset(offset));
         self.push(Bytes::copy_from_slice(&placed));
         self.push(data.slice(placed.len()..));
     }
@@ -259,13 +262,13 @@ impl Records {
     async fn add_parsed(
         &mut self,
         streams: &Streams,
-        record: &Fetched,
+        record: &FetchedRecord,
         data: &Bytes,
         from: u64,
     ) -> Result<(), Error> {
         let offset = convert::offset_of(record.first_seq);
         if let Ok((batch, _)) = Batch::read(data)
-            && convert::is_without(&batch, &record.gone)
+            && convert::omits_exactly(&batch, &record.deleted)
         {
             let checked = decode::bounded(streams, data, decode::is_well_formed).await?;
             if matches!(checked, Ok(true)) {
@@ -277,21 +280,21 @@ impl Records {
         let max_bytes = if is_first {
             REBUILT_BYTES
         } else {
-            self.room.saturating_sub(self.bytes)
+            self.budget.saturating_sub(self.bytes)
         };
         let first_seq = record.first_seq;
-        let gone: Vec<u64> = (first_seq..from)
-            .chain(record.gone.iter().copied().filter(|seq| *seq >= from))
+        let deleted: Vec<u64> = (first_seq..from)
+            .chain(record.deleted.iter().copied().filter(|seq| *seq >= from))
             .collect();
         match decode::bounded(streams, data, move |data, limit| {
-            convert::without(data, first_seq, &gone, max_bytes, limit)
+            convert::rebuild_without(data, first_seq, &deleted, max_bytes, limit)
         })
         .await?
         {
-            Ok(left) => {
-                self.is_full = left.len() > max_bytes;
+            Ok(rebuilt) => {
+                self.is_full = rebuilt.len() > max_bytes;
                 if is_first || !self.is_full {
-                    self.push_built(left);
+                    self.push_built(rebuilt);
                 }
             }
             Err(error) => tracing::warn!(offset, "skipping an unreadable batch: {error}"),
@@ -301,7 +304,7 @@ impl Records {
 
     /// Moves a consumer that fetches at `from_seq` past a gap that ends at `last_seq`.
     fn skip(&mut self, from_seq: u64, last_seq: u64, has_transactions: bool) {
-        self.close();
+        self.finish_packed();
         let (from, last) = (convert::offset_of(from_seq), convert::offset_of(last_seq));
         if has_transactions {
             // librdkafka commits past a control record, so its groups show no lag.
@@ -315,16 +318,16 @@ impl Records {
     fn push_built(&mut self, mut built: Vec<u8>) {
         if let Ok((batch, _)) = Batch::read(&built) {
             let last = batch.base_offset() + i64::from(batch.last_offset_delta());
-            let placed = batch.placed(batch.base_offset(), self.epochs.of(last));
+            let placed = batch.prefix_with_offset(batch.base_offset(), self.epochs.at_offset(last));
             built[..placed.len()].copy_from_slice(&placed);
         }
         self.push(built.into());
     }
 
     /// Whether `bytes` more fit, updating `is_full`. `is_begun`: they extend a batch that is already part of the response.
-    fn has_room(&mut self, bytes: usize, is_begun: bool) -> bool {
+    fn fits(&mut self, bytes: usize, is_begun: bool) -> bool {
         let is_empty = self.pieces.is_empty() && !is_begun;
-        self.is_full = self.bytes + bytes > self.room && !(is_empty && self.is_first);
+        self.is_full = self.bytes + bytes > self.budget && !(is_empty && self.is_first);
         !self.is_full
     }
 
@@ -334,7 +337,7 @@ impl Records {
     }
 
     /// Finishes the batch being built, if any.
-    fn close(&mut self) {
+    fn finish_packed(&mut self) {
         if let Some(packed) = self.packed.take() {
             self.push_built(packed.finish());
         }
@@ -350,13 +353,13 @@ fn filler(from: i64, last: i64) -> Vec<u8> {
     let mut filler = BatchBuilder::new(from - 1);
     filler.push(
         from - 1,
-        &Entry {
+        &RecordContents {
             timestamp_ms: -1,
             key: None,
             value: None,
             headers: &[],
         },
     );
-    filler.covers(last.min(from.saturating_add(1 << 30)));
+    filler.set_last_offset(last.min(from.saturating_add(1 << 30)));
     filler.finish()
 }

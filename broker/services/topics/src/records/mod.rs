@@ -16,14 +16,14 @@ pub(crate) mod tickets;
 mod times;
 mod validate;
 
-pub use append::Appending;
+pub use append::PendingAppend;
 pub use convert::{thin, try_unpack, unpack};
 pub use epochs::Epochs;
-pub use fetch::{Fetch, Isolation, Rest};
+pub use fetch::{Fetch, Isolation, ReadAhead};
 pub use mainstem_rpc::http::{Cursor, PartitionRecords, Record, RecordHeader};
 pub use offsets::Seek;
-pub use producer::{Produced, Producing};
+pub use producer::{PendingProduce, Produced};
 pub use reader::{BEGINNING, END};
 pub use sequences::Sequences;
-pub(crate) use validate::MAX_BLAMED;
+pub(crate) use validate::MAX_RECORD_ERRORS;
 pub use validate::Refusal;

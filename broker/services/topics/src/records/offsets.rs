@@ -5,7 +5,7 @@ use wire_kafka::ErrorCode;
 
 use super::convert::offset_of;
 use super::fetch::Isolation;
-use super::times::Times;
+use super::times::TimestampSearch;
 use crate::admin::Operation;
 use crate::error::code;
 use crate::routes::rules::FROM;
@@ -59,7 +59,7 @@ impl Scope<'_> {
         let purged = streams.purge(stream.account(), stream.name(), purge).await;
         purged.map_err(|error| code(&error))?;
         // If leadership has just moved, this replica may not have applied the purge yet.
-        let ends = streams.ends(stream.account(), stream.name());
+        let ends = streams.bounds(stream.account(), stream.name());
         ends.map(|ends| offset_of(ends.start_seq.max(up_to + 1)))
             .map_err(|error| code(&error))
     }
@@ -75,7 +75,7 @@ impl Scope<'_> {
         let (stream, ends) = self.caught_up(topic, partition).await?;
         let last = isolation.last_seq(&ends);
         let times = || {
-            Times::new(
+            TimestampSearch::new(
                 &self.store.streams,
                 &stream,
                 topic.is_some_and(|topic| topic.is_own() && !topic.config.metadata.contains_key(FROM)),

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use wire_kafka::{BatchBuilder, Entry, ErrorCode};
+use wire_kafka::{BatchBuilder, ErrorCode, RecordContents};
 
-use super::{Appending, Refusal, Sequences};
+use super::{PendingAppend, Refusal, Sequences};
 use crate::error::Refused;
 use crate::routes::Partitioner;
 use crate::routes::rules::PARTITIONER;
@@ -30,16 +30,20 @@ pub struct Produced {
 
 /// Records that await their commit.
 #[derive(Default)]
-pub struct Producing {
+pub struct PendingProduce {
     /// Each batch with its partition and the indexes of its records.
-    batches: Vec<(i32, Vec<usize>, Result<Appending, Refusal>)>,
+    batches: Vec<(i32, Vec<usize>, Result<PendingAppend, Refusal>)>,
     sequences: Sequences,
 }
 
 impl Scope<'_> {
     /// Submits records in order. One without a partition is placed by its key; those without a key share a random partition.
-    pub async fn produce(&self, topic: &Topic, records: &[(Option<i32>, Entry<'_>)]) -> Producing {
-        let mut producing = Producing::default();
+    pub async fn produce(
+        &self,
+        topic: &Topic,
+        records: &[(Option<i32>, RecordContents<'_>)],
+    ) -> PendingProduce {
+        let mut producing = PendingProduce::default();
         let limit = settings::max_batch_bytes(&topic.config, self.store.options.load().max_batch_bytes);
         let mut pending = batches(topic, records, limit.min(BATCH_BYTES));
         pending.reverse();
@@ -74,7 +78,11 @@ impl Scope<'_> {
     }
 }
 
-fn batches(topic: &Topic, records: &[(Option<i32>, Entry<'_>)], limit: usize) -> Vec<(i32, Vec<usize>)> {
+fn batches(
+    topic: &Topic,
+    records: &[(Option<i32>, RecordContents<'_>)],
+    limit: usize,
+) -> Vec<(i32, Vec<usize>)> {
     let partitioner = topic
         .config
         .metadata
@@ -113,15 +121,15 @@ fn batches(topic: &Topic, records: &[(Option<i32>, Entry<'_>)], limit: usize) ->
     full
 }
 
-impl Producing {
+impl PendingProduce {
     /// The outcome of each record. After `REQUEST_TIMED_OUT`, it may or may not be stored.
     pub async fn stored(self) -> Vec<Result<Produced, Refused>> {
-        let until = Instant::now() + COMMIT_TIMEOUT;
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
         let count = self.batches.iter().map(|(_, indexes, _)| indexes.len()).sum();
         let mut outcomes = vec![Ok(Produced::default()); count];
         for (partition, indexes, appending) in self.batches {
             let stored = match appending {
-                Ok(appending) => appending.stored(until, &self.sequences).await,
+                Ok(appending) => appending.stored(deadline, &self.sequences).await,
                 Err(refusal) => Err(refusal),
             };
             for (index, delta) in indexes.into_iter().zip(0..) {
@@ -131,7 +139,7 @@ impl Producing {
                         offset: first + delta,
                         append_time_ms,
                     }),
-                    Err(ref refusal) => Err((refusal.error, refusal.why.clone())),
+                    Err(ref refusal) => Err((refusal.error, refusal.reason.clone())),
                 };
             }
         }

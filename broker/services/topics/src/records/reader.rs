@@ -12,9 +12,9 @@ use mainstem_rpc::http::{
     Cursor, Identity, OffsetRequest, OffsetResponse, PartitionRecords, ReadRequest, ReadResponse, Record,
     RecordHeader,
 };
-use mainstem_streams::{Place, StreamRef};
+use mainstem_streams::{LeaderLocation, StreamRef};
 use tokio::time::{sleep, timeout};
-use wire_kafka::{Batch, ErrorCode, InvalidRecords, Seen};
+use wire_kafka::{Batch, ErrorCode, InvalidRecords, NextRecord};
 
 use super::{Fetch, Isolation, Seek, decode};
 use crate::error::code;
@@ -35,7 +35,7 @@ const BACKOFF: Duration = Duration::from_millis(200);
 const MIN_BYTES: usize = 64;
 
 /// The part of a read that goes to one leader.
-struct Share {
+struct LeaderRead {
     streams: Vec<StreamRef>,
     indexes: Vec<usize>,
     request: ReadRequest,
@@ -58,13 +58,15 @@ impl Scope<'_> {
         max_bytes: usize,
         is_peek: bool,
     ) -> Vec<PartitionRecords> {
-        let (shares, mut results) = self.by_leader(cursors);
-        let max_bytes = (max_bytes / shares.len().max(1)) as u64;
-        let reads = shares.into_iter().map(|(node, mut share)| async move {
-            share.request.max_bytes = max_bytes;
-            share.request.is_peek = is_peek;
-            (self.read_at(node, &share).await, share.indexes)
-        });
+        let (leader_reads, mut results) = self.by_leader(cursors);
+        let max_bytes = (max_bytes / leader_reads.len().max(1)) as u64;
+        let reads = leader_reads
+            .into_iter()
+            .map(|(node, mut leader_read)| async move {
+                leader_read.request.max_bytes = max_bytes;
+                leader_read.request.is_peek = is_peek;
+                (self.read_at(node, &leader_read).await, leader_read.indexes)
+            });
         for (response, indexes) in join_all(reads).await {
             match response {
                 Ok(response) => indexes
@@ -81,22 +83,22 @@ impl Scope<'_> {
 
     /// Waits until there may be records at one of the cursors. It can return early.
     pub async fn wait(&self, cursors: &[Cursor], mut limit: Duration) {
-        let (shares, results) = self.by_leader(cursors);
+        let (leader_reads, results) = self.by_leader(cursors);
         if results.iter().any(|result| result.error != 0) {
             limit = limit.min(BACKOFF);
         }
-        if shares.is_empty() {
+        if leader_reads.is_empty() {
             return sleep(limit).await;
         }
-        let waits = shares.into_iter().map(|(node, mut share)| {
+        let waits = leader_reads.into_iter().map(|(node, mut leader_read)| {
             let wait = if self.store.streams.is_clustered() {
                 limit.min(REMOTE_WAIT)
             } else {
                 limit
             };
-            share.request.wait_ms = u32::try_from(wait.as_millis() + 1).unwrap_or(u32::MAX);
+            leader_read.request.wait_ms = u32::try_from(wait.as_millis() + 1).unwrap_or(u32::MAX);
             Box::pin(async move {
-                if self.read_at(node, &share).await.is_err() {
+                if self.read_at(node, &leader_read).await.is_err() {
                     sleep(BACKOFF).await;
                 }
             })
@@ -113,8 +115,8 @@ impl Scope<'_> {
             partition,
             timestamp_ms,
         };
-        let response = match self.store.streams.place_when_led(&stream).await {
-            Place::There(node) => self
+        let response = match self.store.streams.await_leader_location(&stream).await {
+            LeaderLocation::Remote(node) => self
                 .call(node, &request)
                 .await
                 .inspect_err(|_| self.forget_leader(&stream, node))
@@ -123,7 +125,7 @@ impl Scope<'_> {
                         self.forget_leader(&stream, node);
                     }
                 })?,
-            Place::Here | Place::Nowhere => self.offset_here(&request).await,
+            LeaderLocation::Local | LeaderLocation::Unknown => self.offset_local(&request).await,
         };
         if response.error == 0 {
             Ok(response.offset)
@@ -133,20 +135,20 @@ impl Scope<'_> {
     }
 
     /// Groups cursors by leader. Also returns an empty result for each cursor, with an error if it cannot be read.
-    fn by_leader(&self, cursors: &[Cursor]) -> (BTreeMap<u64, Share>, Vec<PartitionRecords>) {
-        let (streams, mut shares) = (&self.store.streams, BTreeMap::new());
-        let mut place = |index, cursor: &Cursor| {
+    fn by_leader(&self, cursors: &[Cursor]) -> (BTreeMap<u64, LeaderRead>, Vec<PartitionRecords>) {
+        let (streams, mut leader_reads) = (&self.store.streams, BTreeMap::new());
+        let mut assign = |index, cursor: &Cursor| {
             let stream = self.partition(
                 self.topic(&cursor.topic).as_ref(),
                 cursor.partition,
                 Topic::may_read,
             )?;
-            let node = match streams.place_of(&stream) {
-                Place::Here => streams.node_id(),
-                Place::There(node) => node,
-                Place::Nowhere => return Err(ErrorCode::LEADER_NOT_AVAILABLE),
+            let node = match streams.leader_location(&stream) {
+                LeaderLocation::Local => streams.node_id(),
+                LeaderLocation::Remote(node) => node,
+                LeaderLocation::Unknown => return Err(ErrorCode::LEADER_NOT_AVAILABLE),
             };
-            let share = shares.entry(node).or_insert_with(|| Share {
+            let leader_read = leader_reads.entry(node).or_insert_with(|| LeaderRead {
                 streams: Vec::new(),
                 indexes: Vec::new(),
                 request: ReadRequest {
@@ -154,17 +156,17 @@ impl Scope<'_> {
                     ..ReadRequest::default()
                 },
             });
-            share.streams.push(stream);
-            share.indexes.push(index);
-            share.request.cursors.push(cursor.clone());
+            leader_read.streams.push(stream);
+            leader_read.indexes.push(index);
+            leader_read.request.cursors.push(cursor.clone());
             Ok(())
         };
         let results = cursors
             .iter()
             .enumerate()
-            .map(|(index, cursor)| empty(cursor, place(index, cursor).err().unwrap_or_default()))
+            .map(|(index, cursor)| empty(cursor, assign(index, cursor).err().unwrap_or_default()))
             .collect();
-        (shares, results)
+        (leader_reads, results)
     }
 
     fn identity(&self) -> Identity {
@@ -184,7 +186,7 @@ impl Scope<'_> {
         let streams = &self.store.streams;
         let calling = async {
             streams
-                .call(streams.level_5().await.ok()??.into(), node, request)
+                .call(streams.require_format_5().await.ok()??.into(), node, request)
                 .await
                 .ok()
         };
@@ -195,12 +197,12 @@ impl Scope<'_> {
             .ok_or(ErrorCode::LEADER_NOT_AVAILABLE)
     }
 
-    async fn read_at(&self, node: u64, share: &Share) -> Result<ReadResponse, ErrorCode> {
+    async fn read_at(&self, node: u64, leader_read: &LeaderRead) -> Result<ReadResponse, ErrorCode> {
         if node == self.store.streams.node_id() {
-            return Ok(self.read_here(&share.request).await);
+            return Ok(self.read_local(&leader_read.request).await);
         }
-        let response = self.call(node, &share.request).await?;
-        for (stream, found) in share.streams.iter().zip(&response.partitions) {
+        let response = self.call(node, &leader_read.request).await?;
+        for (stream, found) in leader_read.streams.iter().zip(&response.partitions) {
             if found.error == i32::from(ErrorCode::NOT_LEADER_OR_FOLLOWER.0) {
                 self.forget_leader(stream, node);
             }
@@ -208,7 +210,7 @@ impl Scope<'_> {
         Ok(response)
     }
 
-    async fn offset_here(&self, request: &OffsetRequest) -> OffsetResponse {
+    async fn offset_local(&self, request: &OffsetRequest) -> OffsetResponse {
         let seek = match request.timestamp_ms {
             END => Seek::Latest,
             BEGINNING => Seek::Earliest,
@@ -231,7 +233,7 @@ impl Scope<'_> {
         }
     }
 
-    async fn read_here(&self, request: &ReadRequest) -> ReadResponse {
+    async fn read_local(&self, request: &ReadRequest) -> ReadResponse {
         let mut response = ReadResponse::default();
         if request.wait_ms > 0 && !request.cursors.is_empty() {
             let waits: Vec<_> = request
@@ -246,13 +248,13 @@ impl Scope<'_> {
             }
             return response;
         }
-        let mut room = (request.max_bytes as usize).max(1);
+        let mut budget = (request.max_bytes as usize).max(1);
         for cursor in &request.cursors {
-            if room == 0 {
+            if budget == 0 {
                 break;
             }
             let found = self
-                .read_one(cursor, &mut room)
+                .read_one(cursor, &mut budget)
                 .await
                 .unwrap_or_else(|error| empty(cursor, error));
             if !request.is_peek && !found.records.is_empty() {
@@ -268,30 +270,34 @@ impl Scope<'_> {
 
     async fn watch(&self, cursor: &Cursor) -> Option<()> {
         let topic = self.topic(&cursor.topic);
-        let (stream, _) = self.led(topic.as_ref(), cursor.partition).ok()?;
-        let mut growth = self.store.streams.growth(stream.account(), stream.name()).ok()?;
-        let (_, ends) = self.led(topic.as_ref(), cursor.partition).ok()?;
+        let (stream, _) = self.led_partition(topic.as_ref(), cursor.partition).ok()?;
+        let mut growth = self
+            .store
+            .streams
+            .watch_growth(stream.account(), stream.name())
+            .ok()?;
+        let (_, ends) = self.led_partition(topic.as_ref(), cursor.partition).ok()?;
         if ends.stable_seq as i64 <= cursor.offset {
-            growth.reaches(ends.last_seq + 1).await;
+            growth.wait_for_seq(ends.last_seq + 1).await;
         }
         Some(())
     }
 
-    async fn read_one(&self, cursor: &Cursor, room: &mut usize) -> Result<PartitionRecords, ErrorCode> {
+    async fn read_one(&self, cursor: &Cursor, budget: &mut usize) -> Result<PartitionRecords, ErrorCode> {
         let (topic, mut fetch) = (
             self.topic(&cursor.topic),
-            Fetch::new(Some(*room), Isolation::ReadCommitted),
+            Fetch::new(Some(*budget), Isolation::ReadCommitted),
         );
         let batches = fetch
-            .partition(self, topic.as_ref(), cursor.partition, cursor.offset, *room)
+            .partition(self, topic.as_ref(), cursor.partition, cursor.offset, *budget)
             .await?
             .records
             .concat();
         let (mut found, mut rest) = (empty(cursor, ErrorCode::NONE), &batches[..]);
-        while *room > 0
+        while *budget > 0
             && let Ok((batch, after)) = Batch::read(rest)
         {
-            let (from, max_bytes) = (found.next_offset, *room);
+            let (from, max_bytes) = (found.next_offset, *budget);
             rest = after;
             found.next_offset = from.max(batch.base_offset() + i64::from(batch.last_offset_delta()) + 1);
             if batch.is_control() {
@@ -316,8 +322,8 @@ impl Scope<'_> {
                     "skipping records that cannot be decoded"
                 );
             }
-            *room = room.saturating_sub(decoded.bytes);
-            if let Some(last) = decoded.records.last().filter(|_| *room == 0) {
+            *budget = budget.saturating_sub(decoded.bytes);
+            if let Some(last) = decoded.records.last().filter(|_| *budget == 0) {
                 found.next_offset = last.offset + 1;
             }
             found.records.extend(decoded.records);
@@ -349,8 +355,8 @@ fn unpack(data: &[u8], limit: usize, from: i64, max_bytes: usize) -> Result<Deco
         let offset = batch.base_offset() + i64::from(number);
         match seen {
             _ if offset < from => {}
-            Seen::TooLarge => decoded.unreadable += 1,
-            Seen::Record(record) => {
+            NextRecord::TooLarge => decoded.unreadable += 1,
+            NextRecord::Record(record) => {
                 decoded.bytes += size(record.key.unwrap_or_default(), record.value);
                 decoded.bytes += record
                     .headers()
@@ -380,10 +386,10 @@ fn unpack(data: &[u8], limit: usize, from: i64, max_bytes: usize) -> Result<Deco
 
 pub(crate) async fn serve_read(store: Arc<Topics>, request: ReadRequest) -> Option<ReadResponse> {
     let principal = store.routes.principal(request.identity.as_ref()?)?;
-    Some(store.scope(&principal).read_here(&request).await)
+    Some(store.scope(&principal).read_local(&request).await)
 }
 
 pub(crate) async fn serve_offset(store: Arc<Topics>, request: OffsetRequest) -> Option<OffsetResponse> {
     let principal = store.routes.principal(request.identity.as_ref()?)?;
-    Some(store.scope(&principal).offset_here(&request).await)
+    Some(store.scope(&principal).offset_local(&request).await)
 }

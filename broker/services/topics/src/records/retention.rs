@@ -6,25 +6,25 @@ use futures_util::StreamExt as _;
 use mainstem_streams::StreamRef;
 use mainstem_streams::config::{Discard, SOFT_LIMIT_KEY, StreamConfig};
 
+use crate::commands::{ConfigChange, PartitionCommand};
 use crate::error::{Refused, refused};
-use crate::orders::{Change, Order};
 use crate::service::Topics;
 use crate::topic;
 
 /// Records younger than this are kept, so that consumers get all of a burst.
 const GRACE_NS: u64 = 10_000_000_000;
 /// Partitions that are trimmed concurrently.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_TRIMS: usize = 16;
 
 fn is_limited(config: &StreamConfig) -> bool {
     config.max_bytes > 0 && config.discard == Discard::Old && topic::mark(config).is_some()
 }
 
-pub(crate) async fn tend(store: Arc<Topics>) {
+pub(crate) async fn trim_all(store: Arc<Topics>) {
     let store = &*store;
     let partitions = futures_util::stream::iter(store.streams.select(is_limited));
     partitions
-        .for_each_concurrent(AT_ONCE, |stream| async move {
+        .for_each_concurrent(MAX_CONCURRENT_TRIMS, |stream| async move {
             if let Err((_, error)) = trim(store, &stream).await {
                 tracing::debug!(?stream, error, "cannot apply retention.bytes; will retry");
             }
@@ -35,23 +35,23 @@ pub(crate) async fn tend(store: Arc<Topics>) {
 async fn trim(store: &Topics, stream: &StreamRef) -> Result<(), Refused> {
     let (streams, account, name) = (&store.streams, &**stream.account(), &**stream.name());
     let config = streams
-        .lead_of(stream)
+        .leadership_of(stream)
         .and_then(|_| streams.config(account, name));
     let Some(config) = config.filter(|config| is_limited(config)) else {
         return Ok(());
     };
     // Partitions from before format 5 have a hard limit.
-    if !config.metadata.contains_key(SOFT_LIMIT_KEY) && streams.load_level() >= 5 {
-        let change = Change {
+    if !config.metadata.contains_key(SOFT_LIMIT_KEY) && streams.load_format_version() >= 5 {
+        let change = ConfigChange {
             settings: vec![(SOFT_LIMIT_KEY.into(), Some("true".into()))],
-            ..Change::default()
+            ..ConfigChange::default()
         };
-        return Order::Change(change)
-            .carry_out(store, (account, name), topic::mark(&config))
+        return PartitionCommand::ConfigChange(change)
+            .execute(store, (account, name), topic::mark(&config))
             .await;
     }
     let (ends, keep_bytes) = (
-        streams.ends(account, name).map_err(refused)?,
+        streams.bounds(account, name).map_err(refused)?,
         config.max_bytes as u64,
     );
     if ends.bytes <= keep_bytes {

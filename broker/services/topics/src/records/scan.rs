@@ -3,16 +3,16 @@
 use std::ops::{ControlFlow, Range};
 
 use mainstem_message::kafka;
-use mainstem_streams::{Error, Fetched, Kept, StreamRef, Streams};
-use wire_kafka::{Batch, InvalidRecords, Seen};
+use mainstem_streams::{Error, FetchedRecord, RecordContent, StreamRef, Streams};
+use wire_kafka::{Batch, InvalidRecords, NextRecord};
 
 use super::decode;
 
 /// Bytes read per chunk. The scan yields between chunks.
-const PIECE_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 
 /// The metadata of a record that has not been deleted.
-pub(crate) struct Scanned<'a> {
+pub(crate) struct ScannedRecord<'a> {
     pub(crate) seq: u64,
     pub(crate) timestamp_ms: i64,
     pub(crate) key: Option<&'a [u8]>,
@@ -40,7 +40,7 @@ impl<'a> Scan<'a> {
     pub(crate) async fn next(
         &mut self,
         since_ms: i64,
-        mut show: impl FnMut(Scanned<'_>) -> ControlFlow<()>,
+        mut visit: impl FnMut(ScannedRecord<'_>) -> ControlFlow<()>,
     ) -> Result<bool, Error> {
         let found = self
             .streams
@@ -48,15 +48,17 @@ impl<'a> Scan<'a> {
                 self.stream.account(),
                 self.stream.name(),
                 self.next_seq,
-                PIECE_BYTES,
+                CHUNK_BYTES,
             )
             .await?;
-        let mut goes_on = !found.is_empty();
+        let mut has_more = !found.is_empty();
         for stored in &found {
-            each(self.streams, stored, since_ms, |record| {
-                let is_there = record.seq >= self.next_seq && stored.gone.binary_search(&record.seq).is_err();
-                goes_on = goes_on && record.seq <= self.last_seq && (!is_there || show(record).is_continue());
-                if goes_on {
+            visit_records(self.streams, stored, since_ms, |record| {
+                let is_live =
+                    record.seq >= self.next_seq && stored.deleted.binary_search(&record.seq).is_err();
+                has_more =
+                    has_more && record.seq <= self.last_seq && (!is_live || visit(record).is_continue());
+                if has_more {
                     ControlFlow::Continue(())
                 } else {
                     ControlFlow::Break(())
@@ -64,27 +66,27 @@ impl<'a> Scan<'a> {
             })
             .await?;
             self.next_seq = stored.last_seq + 1;
-            if !goes_on || self.next_seq > self.last_seq {
+            if !has_more || self.next_seq > self.last_seq {
                 return Ok(false);
             }
         }
         tokio::task::yield_now().await;
-        Ok(goes_on)
+        Ok(has_more)
     }
 }
 
-async fn each(
+async fn visit_records(
     streams: &Streams,
-    stored: &Fetched,
+    stored: &FetchedRecord,
     since_ms: i64,
-    mut show: impl FnMut(Scanned<'_>) -> ControlFlow<()>,
+    mut visit: impl FnMut(ScannedRecord<'_>) -> ControlFlow<()>,
 ) -> Result<(), Error> {
-    let data = match &stored.kept {
-        Kept::Batch { data, .. } => data,
-        Kept::Message { subject, headers, .. } => {
+    let data = match &stored.content {
+        RecordContent::Batch { data, .. } => data,
+        RecordContent::Message { subject, headers, .. } => {
             let timestamp_ms = (stored.timestamp_ns / 1_000_000) as i64;
             // This is the only record, so there is nothing to break out of.
-            let _ = show(Scanned {
+            let _ = visit(ScannedRecord {
                 seq: stored.first_seq,
                 timestamp_ms,
                 key: Some(kafka::decode(headers).key.as_deref().unwrap_or(subject)),
@@ -101,7 +103,7 @@ async fn each(
         .unwrap_or_default();
     for (number, timestamp_ms, key, has_value) in records {
         let (seq, key) = (stored.first_seq + u64::from(number), key.map(|key| &keys[key]));
-        if show(Scanned {
+        if visit(ScannedRecord {
             seq,
             timestamp_ms,
             key,
@@ -127,7 +129,7 @@ impl Index {
     fn of(data: &[u8], limit: usize) -> Result<Self, InvalidRecords> {
         let (batch, mut index) = (Batch::read(data)?.0, Self::default());
         let read = decode::read(data, limit, &mut |number, seen| {
-            if let Seen::Record(record) = seen {
+            if let NextRecord::Record(record) = seen {
                 let key = record
                     .key
                     .map(|key| index.keys.len()..index.keys.len() + key.len());

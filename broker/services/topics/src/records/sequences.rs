@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use foldhash::fast::FixedState;
-use mainstem_streams::{Chain, Error, StreamRef, Streams};
+use mainstem_streams::{Error, StreamRef, Streams, WriteChain};
 use parking_lot::{Mutex, MutexGuard};
 use wire_kafka::ErrorCode;
 
@@ -18,55 +18,55 @@ use crate::error::code;
 use crate::records::validate::Refusal;
 
 /// Maximum (producer, partition) pairs tracked per connection.
-const MAX_LINES: usize = 10_000;
+const MAX_TRACKED: usize = 10_000;
 
 /// How long to wait for a failed batch to be retried. Producers retry within a second.
-const PATIENCE: Duration = Duration::from_secs(3);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A producer ID, and a hash of the topic and partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Place(i64, u64);
+pub(crate) struct ProducerPartition(i64, u64);
 
 #[derive(Clone, Default)]
-pub struct Sequences(Arc<Mutex<HashMap<Place, Line>>>);
+pub struct Sequences(Arc<Mutex<HashMap<ProducerPartition, SequenceState>>>);
 
 /// The ordering state of one producer on one partition.
 #[derive(Default)]
-struct Line {
+struct SequenceState {
     /// `None` until a batch is submitted.
-    chain: Option<Chain>,
+    chain: Option<WriteChain>,
     /// Batches in the chain that have no outcome yet.
-    under_way: usize,
+    in_flight: usize,
     /// The base sequence of the batch that must be retried next, and the deadline for that.
     failed: Option<(i32, Instant)>,
 }
 
 /// A submitted batch of an idempotent producer.
-pub(crate) struct Numbered {
-    place: Place,
-    first: i32,
-    chain: Chain,
+pub(crate) struct SequencedBatch {
+    key: ProducerPartition,
+    base_sequence: i32,
+    chain: WriteChain,
 }
 
-impl Place {
+impl ProducerPartition {
     pub(crate) fn of(producer: i64, topic: &str, partition: i32) -> Self {
         Self(producer, FixedState::default().hash_one((topic, partition)))
     }
 }
 
-impl Numbered {
-    pub(crate) fn chain(&self) -> &Chain {
+impl SequencedBatch {
+    pub(crate) fn chain(&self) -> &WriteChain {
         &self.chain
     }
 }
 
 /// Whether `number` comes after `other`. Sequences have 31 bits and wrap around.
-fn is_behind(number: i32, other: i32) -> bool {
+fn is_after(number: i32, other: i32) -> bool {
     number.wrapping_sub(other) << 1 > 0
 }
 
 /// Whether producers retry a batch after this error.
-fn comes_again(error: ErrorCode) -> bool {
+fn is_retriable(error: ErrorCode) -> bool {
     [
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         ErrorCode::NOT_LEADER_OR_FOLLOWER,
@@ -77,21 +77,24 @@ fn comes_again(error: ErrorCode) -> bool {
     .contains(&error)
 }
 
-impl Line {
+impl SequenceState {
     /// Records a failed batch. The earliest failed one must be retried first.
-    fn fail(&mut self, first: i32) {
-        let until = self
+    fn fail(&mut self, base_sequence: i32) {
+        let deadline = self
             .failed
-            .map_or_else(|| Instant::now() + PATIENCE, |(_, until)| until);
-        if self.failed.is_none_or(|(failed, _)| is_behind(failed, first)) {
-            self.failed = Some((first, until));
+            .map_or_else(|| Instant::now() + RETRY_TIMEOUT, |(_, deadline)| deadline);
+        if self
+            .failed
+            .is_none_or(|(failed, _)| is_after(failed, base_sequence))
+        {
+            self.failed = Some((base_sequence, deadline));
         }
     }
 
     /// Whether an earlier batch has failed and is still awaited.
-    fn is_too_early(&self, first: i32) -> bool {
-        let failed = self.failed.filter(|(_, until)| Instant::now() < *until);
-        failed.is_some_and(|(failed, _)| is_behind(first, failed))
+    fn is_too_early(&self, base_sequence: i32) -> bool {
+        let failed = self.failed.filter(|(_, deadline)| Instant::now() < *deadline);
+        failed.is_some_and(|(failed, _)| is_after(base_sequence, failed))
     }
 }
 
@@ -101,63 +104,72 @@ impl Sequences {
         &self,
         streams: &Streams,
         stream: &StreamRef,
-        (place, first): (Place, i32),
-    ) -> Result<Numbered, Refusal> {
-        let not_now = |why: &str| Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, why);
-        let mut lines = self.lock();
-        if lines.len() >= MAX_LINES && !lines.contains_key(&place) {
-            lines.retain(|_, line| line.under_way > 0 || line.failed.is_some());
-            if lines.len() >= MAX_LINES {
-                return Err(not_now("too many partitions for one connection"));
+        (key, base_sequence): (ProducerPartition, i32),
+    ) -> Result<SequencedBatch, Refusal> {
+        let retry_later = |reason: &str| Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, reason);
+        let mut states = self.lock();
+        if states.len() >= MAX_TRACKED && !states.contains_key(&key) {
+            states.retain(|_, state| state.in_flight > 0 || state.failed.is_some());
+            if states.len() >= MAX_TRACKED {
+                return Err(retry_later("too many partitions for one connection"));
             }
         }
-        let line = lines.entry(place).or_default();
-        let goes_on = line
+        let state = states.entry(key).or_default();
+        let open_chain = state
             .chain
             .as_ref()
-            .filter(|chain| line.failed.is_none() && streams.may_go_on(chain, stream));
-        let chain = match goes_on {
+            .filter(|chain| state.failed.is_none() && streams.is_chain_valid(chain, stream));
+        let chain = match open_chain {
             Some(chain) => chain.clone(),
-            None if line.is_too_early(first) || (line.failed.is_none() && line.under_way > 0) => {
-                return Err(not_now("an earlier batch failed and must be retried first"));
+            None if state.is_too_early(base_sequence) || (state.failed.is_none() && state.in_flight > 0) => {
+                return Err(retry_later("an earlier batch failed and must be retried first"));
             }
             None => {
-                let chain = streams.chain(stream);
-                let chain = chain.ok_or_else(|| not_now("another node leads the partition"))?;
-                *line = Line {
+                let chain = streams.start_chain(stream);
+                let chain = chain.ok_or_else(|| retry_later("another node leads the partition"))?;
+                *state = SequenceState {
                     chain: Some(chain.clone()),
-                    ..Line::default()
+                    ..SequenceState::default()
                 };
                 chain
             }
         };
-        line.under_way += 1;
-        Ok(Numbered { place, first, chain })
+        state.in_flight += 1;
+        Ok(SequencedBatch {
+            key,
+            base_sequence,
+            chain,
+        })
     }
 
     /// Records a batch that was refused before it was submitted.
-    pub(crate) fn refused(&self, (place, first): (Place, i32), error: ErrorCode) {
-        let mut lines = self.lock();
-        if comes_again(error) && (lines.len() < MAX_LINES || lines.contains_key(&place)) {
-            lines.entry(place).or_default().fail(first);
+    pub(crate) fn refused(&self, (key, base_sequence): (ProducerPartition, i32), error: ErrorCode) {
+        let mut states = self.lock();
+        if is_retriable(error) && (states.len() < MAX_TRACKED || states.contains_key(&key)) {
+            states.entry(key).or_default().fail(base_sequence);
         }
     }
 
     /// Records the outcome of a submitted batch.
-    pub(crate) fn note(&self, of: &Numbered, error: Option<&Error>) {
-        let mut lines = self.lock();
-        let line = lines.get_mut(&of.place);
+    pub(crate) fn on_outcome(&self, batch: &SequencedBatch, error: Option<&Error>) {
+        let mut states = self.lock();
+        let state = states.get_mut(&batch.key);
         // A retry starts a new chain, so ignore outcomes from the old one.
-        let is_current = |line: &&mut Line| line.chain.as_ref().is_some_and(|chain| chain.is(&of.chain));
-        if let Some(line) = line.filter(is_current) {
-            line.under_way -= 1;
-            if error.is_some_and(|error| comes_again(code(error))) {
-                line.fail(of.first);
+        let is_current = |state: &&mut SequenceState| {
+            state
+                .chain
+                .as_ref()
+                .is_some_and(|chain| chain.is_same(&batch.chain))
+        };
+        if let Some(state) = state.filter(is_current) {
+            state.in_flight -= 1;
+            if error.is_some_and(|error| is_retriable(code(error))) {
+                state.fail(batch.base_sequence);
             }
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<Place, Line>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<ProducerPartition, SequenceState>> {
         self.0.lock()
     }
 }
@@ -167,19 +179,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_follows_a_refused_batch_waits_for_it() {
-        let numbers = Sequences::default();
-        let place = Place::of(7, "t", 0);
-        let is_too_early = |first| numbers.lock().entry(place).or_default().is_too_early(first);
-        numbers.refused((place, 10), ErrorCode::MESSAGE_TOO_LARGE);
+    fn later_batches_wait_for_the_retry_of_a_refused_one() {
+        let sequences = Sequences::default();
+        let key = ProducerPartition::of(7, "t", 0);
+        let is_too_early = |base_sequence| {
+            sequences
+                .lock()
+                .entry(key)
+                .or_default()
+                .is_too_early(base_sequence)
+        };
+        sequences.refused((key, 10), ErrorCode::MESSAGE_TOO_LARGE);
         assert!(!is_too_early(12));
         // The earliest failure applies, regardless of reporting order.
-        for first in [12, 10, 14] {
-            numbers.refused((place, first), ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        for base_sequence in [12, 10, 14] {
+            sequences.refused((key, base_sequence), ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         assert!(is_too_early(12) && is_too_early(11) && !is_too_early(10));
-        assert!(!numbers.lock().contains_key(&Place::of(7, "t", 1)));
+        assert!(!sequences.lock().contains_key(&ProducerPartition::of(7, "t", 1)));
         // Sequences wrap around.
-        assert!(is_behind(0, i32::MAX) && !is_behind(i32::MAX, 0));
+        assert!(is_after(0, i32::MAX) && !is_after(i32::MAX, 0));
     }
 }

@@ -19,12 +19,12 @@ struct Waiting {
 
 impl Tickets {
     /// Returns a new ticket and the receiver for its outcome.
-    pub(crate) fn new_one(&self) -> ([u8; 8], oneshot::Receiver<Outcome>) {
-        let (tell, outcome) = oneshot::channel();
+    pub(crate) fn issue(&self) -> ([u8; 8], oneshot::Receiver<Outcome>) {
+        let (sender, outcome) = oneshot::channel();
         let mut waiting = self.0.lock();
         waiting.last += 1;
         let number = waiting.last;
-        waiting.all.insert(number, tell);
+        waiting.all.insert(number, sender);
         (number.to_le_bytes(), outcome)
     }
 
@@ -33,10 +33,10 @@ impl Tickets {
         let mut waiting = self.0.lock();
         for published in outcomes {
             let number = published.ticket.try_into().map(u64::from_le_bytes);
-            let tell = number.ok().and_then(|number| waiting.all.remove(&number));
-            if let Some(tell) = tell {
+            let sender = number.ok().and_then(|number| waiting.all.remove(&number));
+            if let Some(sender) = sender {
                 // The client may have disconnected.
-                let _ = tell.send(published.result);
+                let _ = sender.send(published.result);
             }
         }
     }

@@ -10,14 +10,14 @@ use crate::records::scan::Scan;
 /// A record's sequence and timestamp.
 pub(crate) type Hit = (u64, i64);
 
-pub(crate) struct Times<'a> {
+pub(crate) struct TimestampSearch<'a> {
     streams: &'a Streams,
     stream: &'a StreamRef,
     /// Each period with its last sequence.
     periods: Vec<(Period, u64)>,
 }
 
-impl<'a> Times<'a> {
+impl<'a> TimestampSearch<'a> {
     /// Searches the records up to `last_seq`. `is_own`: only Kafka producers write to the stream.
     pub(crate) fn new(
         streams: &'a Streams,
@@ -26,12 +26,12 @@ impl<'a> Times<'a> {
         last_seq: u64,
     ) -> Result<Self, Error> {
         // Records outside any recorded period are assumed to have been created before they were stored.
-        let unnoted = Period {
+        let untracked = Period {
             first_seq: 0,
-            made_ms: i64::MAX,
-            ahead_ms: 0,
+            max_produced_ms: i64::MAX,
+            max_ahead_ms: 0,
         };
-        let mut periods = vec![(unnoted, last_seq)];
+        let mut periods = vec![(untracked, last_seq)];
         for period in streams
             .periods(stream)?
             .into_iter()
@@ -43,7 +43,7 @@ impl<'a> Times<'a> {
                 *end = period.first_seq - 1;
                 periods.push((period, last_seq));
             } else {
-                before.ahead_ms = before.ahead_ms.max(period.ahead_ms);
+                before.max_ahead_ms = before.max_ahead_ms.max(period.max_ahead_ms);
             }
         }
         Ok(Self {
@@ -65,14 +65,15 @@ impl<'a> Times<'a> {
 
     /// The first record with the highest timestamp.
     pub(crate) async fn newest(mut self) -> Result<Option<Hit>, Error> {
-        self.periods.sort_by_key(|(period, _)| Reverse(period.made_ms));
+        self.periods
+            .sort_by_key(|(period, _)| Reverse(period.max_produced_ms));
         let mut best = None;
         for period in &self.periods {
             let since_ms = best.map_or(i64::MIN, |(timestamp_ms, _)| timestamp_ms);
-            if period.0.made_ms < since_ms {
+            if period.0.max_produced_ms < since_ms {
                 break;
             }
-            if let Some((seq, timestamp_ms)) = self.first_in(period, period.0.made_ms).await? {
+            if let Some((seq, timestamp_ms)) = self.first_in(period, period.0.max_produced_ms).await? {
                 best = best.max(Some((timestamp_ms, Reverse(seq))));
                 continue;
             }
@@ -90,7 +91,7 @@ impl<'a> Times<'a> {
     }
 
     async fn first_in(&self, period: &(Period, u64), since_ms: i64) -> Result<Option<Hit>, Error> {
-        if period.0.made_ms < since_ms {
+        if period.0.max_produced_ms < since_ms {
             return Ok(None);
         }
         let (mut scan, mut hit) = (self.scan(period, since_ms).await?, None);
@@ -109,7 +110,8 @@ impl<'a> Times<'a> {
 
     /// Scans the part of a period that can contain records at or after `since_ms`.
     async fn scan(&self, (period, last_seq): &(Period, u64), since_ms: i64) -> Result<Scan<'a>, Error> {
-        let stored_ns = (since_ms.saturating_sub(period.ahead_ms).max(0) as u64).saturating_mul(1_000_000);
+        let stored_ns =
+            (since_ms.saturating_sub(period.max_ahead_ms).max(0) as u64).saturating_mul(1_000_000);
         let from = self
             .streams
             .seq_at(self.stream.account(), self.stream.name(), stored_ns)

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
 use mainstem_streams::Error;
-use wire_kafka::{Batch, Compression, ErrorCode, InvalidBatch, InvalidRecords, Record, Records, Seen};
+use wire_kafka::{Batch, Compression, ErrorCode, InvalidBatch, InvalidRecords, NextRecord, Record, Records};
 
 use crate::error::code;
 use crate::records::convert;
@@ -17,7 +17,7 @@ use crate::topic::Topic;
 const MAX_RECORDS: i32 = 1 << 17;
 
 /// Maximum invalid records listed in a response.
-pub(crate) const MAX_BLAMED: usize = 1024;
+pub(crate) const MAX_RECORD_ERRORS: usize = 1024;
 
 /// Lower bound on a stream's accounted overhead per batch.
 const OVERHEAD_BYTES: usize = 30;
@@ -27,16 +27,16 @@ const INLINE_COMPRESSED_BYTES: usize = 64 << 10;
 /// The reason why a batch was not stored.
 pub struct Refusal {
     pub error: ErrorCode,
-    pub why: String,
+    pub reason: String,
     /// Indexes of the invalid records, if only some are at fault.
     pub records: Vec<i32>,
 }
 
 impl Refusal {
-    pub fn new(error: ErrorCode, why: impl Into<String>) -> Self {
+    pub fn new(error: ErrorCode, reason: impl Into<String>) -> Self {
         Self {
             error,
-            why: why.into(),
+            reason: reason.into(),
             records: Vec::new(),
         }
     }
@@ -71,7 +71,7 @@ impl From<InvalidRecords> for Refusal {
 }
 
 /// A validated batch.
-pub(crate) struct Taken<'a> {
+pub(crate) struct ValidBatch<'a> {
     /// The batch as it was received.
     pub(crate) batch: Batch<'a>,
     /// The bytes to store, usually unchanged.
@@ -81,11 +81,11 @@ pub(crate) struct Taken<'a> {
     pub(crate) max_timestamp_ms: i64,
 }
 
-pub(crate) async fn take<'a>(
+pub(crate) async fn validate_batch<'a>(
     scope: &Scope<'_>,
     topic: &Topic,
     records: &'a [u8],
-) -> Result<Taken<'a>, Refusal> {
+) -> Result<ValidBatch<'a>, Refusal> {
     let max_bytes = settings::max_batch_bytes(&topic.config, scope.store.options.load().max_batch_bytes);
     let (batch, rest) = Batch::read(records)?;
     if batch.bytes().len() > max_bytes {
@@ -93,26 +93,26 @@ pub(crate) async fn take<'a>(
     }
     batch.check()?;
     if batch.count() > MAX_RECORDS {
-        let why = format!("batch exceeds the limit of {MAX_RECORDS} records");
-        return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, why));
+        let reason = format!("batch exceeds the limit of {MAX_RECORDS} records");
+        return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, reason));
     }
     if !rest.is_empty() || batch.is_control() {
-        let why = "expected exactly one batch per partition; control batches are not allowed";
-        return Err(Refusal::new(ErrorCode::INVALID_RECORD, why));
+        let reason = "expected exactly one batch per partition; control batches are not allowed";
+        return Err(Refusal::new(ErrorCode::INVALID_RECORD, reason));
     }
     if batch.has_append_time() {
-        let why = "producers must use the CreateTime timestamp type";
-        return Err(Refusal::new(ErrorCode::INVALID_TIMESTAMP, why));
+        let reason = "producers must use the CreateTime timestamp type";
+        return Err(Refusal::new(ErrorCode::INVALID_TIMESTAMP, reason));
     }
-    let is_numbered = batch.producer_id() >= 0 && batch.producer_epoch() >= 0 && batch.base_sequence() >= 0;
-    if (batch.producer_id() >= 0 || batch.is_transactional()) && !is_numbered {
+    let is_idempotent = batch.producer_id() >= 0 && batch.producer_epoch() >= 0 && batch.base_sequence() >= 0;
+    if (batch.producer_id() >= 0 || batch.is_transactional()) && !is_idempotent {
         return Err(Refusal::new(
             ErrorCode::INVALID_RECORD,
             "producer id, epoch or sequence is missing",
         ));
     }
     let now_ms = scope.store.now_ms();
-    scope.store.note_validation(now_ms);
+    scope.store.record_validation_start(now_ms);
     let rules = Rules {
         needs_key: Compaction::of(&topic.config).is_some(),
         max_payload: scope.principal.max_payload(),
@@ -144,9 +144,9 @@ pub(crate) async fn take<'a>(
     };
     let appended_ms = settings::has_append_time(&topic.config).then_some(now_ms);
     if appended_ms.is_some() {
-        data = Batch::read(&data)?.0.appended_at(now_ms).into();
+        data = Batch::read(&data)?.0.with_append_time(now_ms).into();
     }
-    Ok(Taken {
+    Ok(ValidBatch {
         batch,
         data,
         appended_ms,
@@ -155,8 +155,8 @@ pub(crate) async fn take<'a>(
 }
 
 fn too_large(max_bytes: usize) -> Refusal {
-    let why = format!("batch exceeds {max_bytes} bytes (max.message.bytes, by default kafka.max_batch)");
-    Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, why)
+    let reason = format!("batch exceeds {max_bytes} bytes (max.message.bytes, by default kafka.max_batch)");
+    Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, reason)
 }
 
 /// Streams account whole bytes per message, and would reclaim a batch with less than one.
@@ -183,7 +183,7 @@ impl Rules {
     fn check(&self, data: &[u8], limit: usize) -> Result<Findings, InvalidRecords> {
         let (batch, _) = Batch::read(data)?;
         let mut records =
-            Records::new(&batch, PRODUCED_BYTES)?.limited(limit.min(PRODUCED_BYTES).max(data.len()));
+            Records::new(&batch, PRODUCED_BYTES)?.with_max_bytes(limit.min(PRODUCED_BYTES).max(data.len()));
         let mut findings = Findings {
             refusal: None,
             max_timestamp_ms: i64::MIN,
@@ -191,28 +191,28 @@ impl Rules {
         };
         let first_ms = batch.first_timestamp_ms();
         for number in 0..batch.count() {
-            let Some(Seen::Record(record)) = records.next()? else {
+            let Some(NextRecord::Record(record)) = records.next()? else {
                 return Err(InvalidRecords::TooLarge);
             };
             if self.max_payload < PRODUCED_BYTES && payload_bytes(&record) > self.max_payload {
-                let why = format!(
+                let reason = format!(
                     "record exceeds the account's max_payload of {} bytes",
                     self.max_payload
                 );
-                findings.refusal = Some(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, why));
+                findings.refusal = Some(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, reason));
                 return Ok(findings);
             }
             let timestamp_ms = first_ms.wrapping_add(record.timestamp_delta_ms);
             findings.max_timestamp_ms = findings.max_timestamp_ms.max(timestamp_ms);
             findings.is_misnumbered |= record.offset_delta != i64::from(number);
             if self.needs_key && record.key.is_none() {
-                findings.blame(
+                findings.reject_record(
                     number,
                     ErrorCode::INVALID_RECORD,
                     "records of a compacted topic must have a key",
                 );
             } else if timestamp_ms != -1 && !self.timestamps.contains(&timestamp_ms) {
-                findings.blame(
+                findings.reject_record(
                     number,
                     ErrorCode::INVALID_TIMESTAMP,
                     "timestamp is outside message.timestamp.before.max.ms or after.max.ms",
@@ -225,13 +225,13 @@ impl Rules {
 }
 
 impl Findings {
-    fn blame(&mut self, number: i32, error: ErrorCode, why: &str) {
-        let refusal = self.refusal.get_or_insert_with(|| Refusal::new(error, why));
+    fn reject_record(&mut self, number: i32, error: ErrorCode, reason: &str) {
+        let refusal = self.refusal.get_or_insert_with(|| Refusal::new(error, reason));
         // Kafka's precedence.
         if error == ErrorCode::INVALID_TIMESTAMP && refusal.error != error {
-            (refusal.error, refusal.why) = (error, why.to_owned());
+            (refusal.error, refusal.reason) = (error, reason.to_owned());
         }
-        if refusal.records.len() < MAX_BLAMED {
+        if refusal.records.len() < MAX_RECORD_ERRORS {
             refusal.records.push(number);
         }
     }
@@ -258,8 +258,8 @@ async fn rewrite(
     let rewrite = move |data: &[u8], limit| -> Result<Option<Vec<u8>>, InvalidRecords> {
         // Compressing is much slower than decompressing.
         let is_inline = limit == decode::INLINE_BYTES && compression != Compression::None;
-        let room = if is_inline { INLINE_COMPRESSED_BYTES } else { limit };
-        let builder = convert::rebuilt(data, 1, &[], room, limit)?.ok_or(InvalidRecords::TooLarge)?;
+        let max_len = if is_inline { INLINE_COMPRESSED_BYTES } else { limit };
+        let builder = convert::rebuild(data, 1, &[], max_len, limit)?.ok_or(InvalidRecords::TooLarge)?;
         Ok(Some(builder.finish_compressed(compression, level)?).filter(|data| data.len() <= max_bytes))
     };
     decode::bounded(&scope.store.streams, batch.bytes(), rewrite)

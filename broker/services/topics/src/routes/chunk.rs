@@ -4,12 +4,12 @@ use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::auth::Reach;
+use mainstem_core::auth::WildcardScope;
 use mainstem_record::Origin;
 use mainstem_routing::Forwarded;
 use mainstem_streams::command::SourceSeq;
-use mainstem_streams::{Error, Fetched, Kept, StreamRef, Streams};
-use wire_kafka::{InvalidRecords, Seen};
+use mainstem_streams::{Error, FetchedRecord, RecordContent, StreamRef, Streams};
+use wire_kafka::{InvalidRecords, NextRecord};
 
 use super::Outbound;
 use super::stats::Skip;
@@ -46,7 +46,7 @@ impl Chunk {
             .fetch(stream.account(), stream.name(), first, CHUNK_BYTES as u64)
             .await?;
         // Checked after the fetch, so that a concurrent removal or recreation is noticed.
-        let start = streams.ends(stream.account(), stream.name())?.start_seq;
+        let start = streams.bounds(stream.account(), stream.name())?.start_seq;
         streams
             .find(stream.account(), stream.name())
             .ok()
@@ -67,15 +67,16 @@ impl Chunk {
         for record in found {
             chunk.last_seq = record.last_seq.min(last);
             chunk.stored_ns = record.timestamp_ns;
-            match record.kept.clone() {
-                Kept::Message { subject, .. } | Kept::Batch { subject, .. }
-                    if outbound.owner.denies_any(&subject, Reach::All) =>
+            match record.content.clone() {
+                RecordContent::Message { subject, .. } | RecordContent::Batch { subject, .. }
+                    if outbound.owner.denies_any(&subject, WildcardScope::All) =>
                 {
                     let from = first.max(record.first_seq);
-                    let seqs = (from..=chunk.last_seq).filter(|seq| record.gone.binary_search(seq).is_err());
+                    let seqs =
+                        (from..=chunk.last_seq).filter(|seq| record.deleted.binary_search(seq).is_err());
                     chunk.skipped.push((from, Skip::Denied, seqs.count() as u64));
                 }
-                Kept::Message {
+                RecordContent::Message {
                     subject,
                     headers,
                     payload,
@@ -89,11 +90,11 @@ impl Chunk {
                         payload,
                     );
                 }
-                Kept::Batch { data, .. } => {
-                    let (outbound, room) = (Arc::clone(outbound), max_records - chunk.len());
+                RecordContent::Batch { data, .. } => {
+                    let (outbound, capacity) = (Arc::clone(outbound), max_records - chunk.len());
                     let seqs = first.max(record.first_seq)..=chunk.last_seq;
                     let decoded = decode::bounded(streams, &data, move |data, limit| {
-                        Self::of_batch(&outbound, &record, (data, limit), &seqs, room)
+                        Self::from_batch(&outbound, &record, (data, limit), &seqs, capacity)
                     });
                     let part = decoded.await?.map_err(|_| Error::NotAvailable)?;
                     chunk.messages.extend(part.messages);
@@ -110,9 +111,9 @@ impl Chunk {
 
     /// Converts the records in `seqs`, stopping early only if the chunk is full. Fails only if it needs a higher decompression
     /// `limit`.
-    fn of_batch(
+    fn from_batch(
         outbound: &Outbound,
-        stored: &Fetched,
+        stored: &FetchedRecord,
         (data, limit): (&[u8], usize),
         seqs: &RangeInclusive<u64>,
         max_records: usize,
@@ -124,15 +125,15 @@ impl Chunk {
         };
         let read = decode::read(data, limit, &mut |number, seen| {
             let seq = stored.first_seq + u64::from(number);
-            if seqs.contains(&seq) && stored.gone.binary_search(&seq).is_err() {
+            if seqs.contains(&seq) && stored.deleted.binary_search(&seq).is_err() {
                 chunk.last_seq = seq;
                 match seen {
-                    Seen::TooLarge => chunk.skipped.push((seq, Skip::TooLarge, 1)),
-                    Seen::Record(record) => chunk.push(
+                    NextRecord::TooLarge => chunk.skipped.push((seq, Skip::TooLarge, 1)),
+                    NextRecord::Record(record) => chunk.push(
                         outbound,
                         seq,
                         record.key,
-                        convert::block(&record).into(),
+                        convert::header_block(&record).into(),
                         Bytes::copy_from_slice(record.value.unwrap_or_default()),
                     ),
                 }

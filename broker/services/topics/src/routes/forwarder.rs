@@ -9,7 +9,7 @@ use std::time::Duration;
 use foldhash::HashMap;
 use mainstem_routing::{ForwardError, Forwarder};
 use mainstem_rpc::topics::Position;
-use mainstem_streams::{Error, Level4, Place, StreamRef};
+use mainstem_streams::{Error, Format4, LeaderLocation, StreamRef};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -28,7 +28,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps a forwarder running for each partition that this node leads.
 pub(crate) async fn supervise(store: Arc<Topics>) {
-    let (mut changes, mut leads) = (store.routes.changes.subscribe(), store.streams.lead_changes());
+    let (mut changes, mut leads) = (
+        store.routes.changes.subscribe(),
+        store.streams.leadership_changes(),
+    );
     let (mut tasks, mut running) = (JoinSet::new(), HashMap::default());
     loop {
         // Dropping a sender stops its task.
@@ -36,7 +39,9 @@ pub(crate) async fn supervise(store: Arc<Topics>) {
         for (account, route) in store.routes.forwarded() {
             let partitions = (0..route.topic.partitions)
                 .filter_map(|number| route.topic.partition(&store.streams, &account, number as i32));
-            for stream in partitions.filter(|stream| store.streams.place_of(stream) == Place::Here) {
+            for stream in
+                partitions.filter(|stream| store.streams.leader_location(stream) == LeaderLocation::Local)
+            {
                 let id = stream.id();
                 let stop = obsolete
                     .remove(&id)
@@ -91,7 +96,7 @@ impl Partition {
         tokio::select! {
             _ = stopped => {}
             () = self.forward() => {}
-            () = self.keep_committing(&mut committed) => {}
+            () = self.commit_loop(&mut committed) => {}
         }
         // If this fails, the next forwarder resends a little more.
         let _ = timeout(FINAL_COMMIT_TIMEOUT, self.commit(&mut committed)).await;
@@ -101,7 +106,7 @@ impl Partition {
     async fn forward(&self) {
         let (mut max_records, mut backoff, mut state, mut logged) =
             (MAX_CHUNK_RECORDS, MIN_BACKOFF, State::default(), None::<Instant>);
-        while self.store.streams.place_of(&self.stream) == Place::Here {
+        while self.store.streams.leader_location(&self.stream) == LeaderLocation::Local {
             match self.step(max_records, &mut state).await {
                 Ok(()) => {
                     (max_records, backoff, state.stall) =
@@ -126,14 +131,14 @@ impl Partition {
     async fn step(&self, max_records: usize, state: &mut State) -> Result<(), ForwardError> {
         let Topics { streams, routes, .. } = &*self.store;
         let (account, name) = (self.stream.account(), self.stream.name());
-        let (level, Position { offset, stored_ns }) = (self.level().await?, self.load().await?);
-        let (mut changes, mut growth) = (routes.changes.subscribe(), streams.growth(account, name)?);
-        let ends = streams.ends(account, name)?;
+        let (format, Position { offset, stored_ns }) = (self.require_format_4().await?, self.load().await?);
+        let (mut changes, mut growth) = (routes.changes.subscribe(), streams.watch_growth(account, name)?);
+        let ends = streams.bounds(account, name)?;
         if ends.stable_seq <= offset {
             state.stall = None;
             // The end of a transaction takes a sequence too.
-            growth.reaches(ends.last_seq + 1).await;
-            let has_grown = streams.ends(account, name)?.last_seq > ends.last_seq;
+            growth.wait_for_seq(ends.last_seq + 1).await;
+            let has_grown = streams.bounds(account, name)?.last_seq > ends.last_seq;
             return if has_grown {
                 Ok(())
             } else {
@@ -168,7 +173,7 @@ impl Partition {
             state
                 .forwarder
                 .take()
-                .unwrap_or_else(|| Forwarder::new(table, self.stream.id(), level)),
+                .unwrap_or_else(|| Forwarder::new(table, self.stream.id(), format)),
             chunk.messages.len(),
         );
         forwarder.forward(&outbound.owner, &chunk.messages).await?;
@@ -189,11 +194,15 @@ impl Partition {
         Ok(())
     }
 
-    async fn level(&self) -> Result<Level4, Error> {
+    async fn require_format_4(&self) -> Result<Format4, Error> {
         if !self.store.streams.is_enabled(self.stream.account()) {
             return Err(Error::AccountDisabled);
         }
-        self.store.streams.level_4().await?.ok_or(Error::NotAvailable)
+        self.store
+            .streams
+            .require_format_4()
+            .await?
+            .ok_or(Error::NotAvailable)
     }
 
     /// Without a committed offset, forwarding starts at the earliest record.
@@ -204,9 +213,10 @@ impl Partition {
         let (streams, stream) = (&self.store.streams, &self.stream);
         // After a restore, destinations may still be registering.
         streams.refresh_account(stream.account()).await?;
-        let committed = position::exchange(&self.store, self.level().await?, stream, None).await?;
+        let committed =
+            position::commit_or_load(&self.store, self.require_format_4().await?, stream, None).await?;
         streams.catch_up(stream.account(), stream.name()).await?;
-        let ends = streams.ends(stream.account(), stream.name())?;
+        let ends = streams.bounds(stream.account(), stream.name())?;
         let earliest = ends.start_seq.saturating_sub(1);
         let mut position = committed.unwrap_or(Position {
             offset: earliest,
@@ -226,7 +236,7 @@ impl Partition {
         Ok(position)
     }
 
-    async fn keep_committing(&self, committed: &mut Option<Position>) {
+    async fn commit_loop(&self, committed: &mut Option<Position>) {
         let mut position = self.position.subscribe();
         while position.wait_for(|position| position != committed).await.is_ok() {
             let delay = self
@@ -240,7 +250,13 @@ impl Partition {
     async fn commit(&self, committed: &mut Option<Position>) -> Result<(), Error> {
         let position = *self.position.borrow();
         if position != *committed {
-            *committed = position::exchange(&self.store, self.level().await?, &self.stream, position).await?;
+            *committed = position::commit_or_load(
+                &self.store,
+                self.require_format_4().await?,
+                &self.stream,
+                position,
+            )
+            .await?;
         }
         Ok(())
     }

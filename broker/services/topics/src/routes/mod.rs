@@ -35,10 +35,10 @@ use crate::topic::{self, Topic};
 
 /// Maximum chunks in flight per node, which bounds memory, and per topic, so that one stalled destination does not block the
 /// others.
-const NODE_CHUNKS: usize = 64;
-const TOPIC_CHUNKS: usize = 16;
+const MAX_NODE_CHUNKS: usize = 64;
+const MAX_TOPIC_CHUNKS: usize = 16;
 /// Maximum position requests in flight per node. The coordinator serializes those of one topic.
-const POSITION_REQUESTS: usize = 16;
+const MAX_POSITION_REQUESTS: usize = 16;
 
 /// A node's routed topics. It is created before the stream service starts, to learn of the existing ones.
 pub struct TopicRoutes {
@@ -113,8 +113,8 @@ impl TopicRoutes {
             stats: Stats::default(),
             accounts: Mutex::default(),
             changes: watch::Sender::default(),
-            chunks: Semaphore::new(NODE_CHUNKS),
-            position_requests: Semaphore::new(POSITION_REQUESTS),
+            chunks: Semaphore::new(MAX_NODE_CHUNKS),
+            position_requests: Semaphore::new(MAX_POSITION_REQUESTS),
             stalled: Arc::default(),
         })
     }
@@ -169,7 +169,7 @@ impl TopicRoutes {
                 is_suspended = entry.route.is_relay() && entry.outbound.is_none();
                 entries.insert(name, entry);
             }
-            (None, Some(before)) if topic::first_of(&before.topic.id) == stream.id() => {
+            (None, Some(before)) if topic::first_stream_id(&before.topic.id) == stream.id() => {
                 self.router.routes(account).unset(&route_key(&name));
                 entries.remove(&name);
             }
@@ -241,7 +241,9 @@ impl TopicRoutes {
                 rules::owner(&route.topic.config, setting),
             );
             match (&authorized, was_suspended.contains(&setting)) {
-                (Err(why), false) => tracing::warn!(account, topic, owner, "{setting} is suspended: {why}"),
+                (Err(reason), false) => {
+                    tracing::warn!(account, topic, owner, "{setting} is suspended: {reason}")
+                }
                 (Ok(_), true) => tracing::info!(account, topic, owner, "{setting} is resumed"),
                 _ => {}
             }
@@ -265,8 +267,8 @@ impl TopicRoutes {
                 template,
                 owner,
                 via: (route.is_relay() || route.topic.config.origins().next().is_some())
-                    .then(|| topic::first_of(&route.topic.id).0),
-                chunks: Semaphore::new(TOPIC_CHUNKS),
+                    .then(|| topic::first_stream_id(&route.topic.id).0),
+                chunks: Semaphore::new(MAX_TOPIC_CHUNKS),
             })
         });
     }

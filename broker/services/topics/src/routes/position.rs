@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mainstem_rpc::topics::{Position, PositionRequest, PositionResponse};
 use mainstem_streams::command::StreamId;
-use mainstem_streams::{Error, Level4, Place, StreamRef};
+use mainstem_streams::{Error, Format4, LeaderLocation, StreamRef};
 use wire_kafka::ErrorCode;
 
 use super::rules::TO;
@@ -17,9 +17,9 @@ use crate::topic;
 pub(crate) const GROUP_PREFIX: &str = "mainstem.to.";
 
 /// Commits `position` if there is one, and returns the committed one.
-pub(super) async fn exchange(
+pub(super) async fn commit_or_load(
     store: &Arc<Topics>,
-    level: Level4,
+    format: Format4,
     partition: &StreamRef,
     position: Option<Position>,
 ) -> Result<Option<Position>, Error> {
@@ -33,12 +33,12 @@ pub(super) async fn exchange(
         stream: partition.id().0,
         position,
     };
-    let response = match streams.place_when_led(&table).await {
-        Place::There(node) => streams
-            .call(level, node, &request)
+    let response = match streams.await_leader_location(&table).await {
+        LeaderLocation::Remote(node) => streams
+            .call(format, node, &request)
             .await
             .inspect_err(|_| streams.forget_leader(account, offsets::STREAM, node))?,
-        Place::Here | Place::Nowhere => serve(Arc::clone(store), request)
+        LeaderLocation::Local | LeaderLocation::Unknown => serve(Arc::clone(store), request)
             .await
             .ok_or(Error::NotAvailable)?,
     };
@@ -71,7 +71,7 @@ pub(crate) async fn serve(
         return Some(PositionResponse { position });
     }
     let mut cached = group.offsets.lock().await;
-    let loaded = group.loaded(&store, cached.take()).await.ok()?;
+    let loaded = group.load_offsets(&store, cached.take()).await.ok()?;
     let found = cached
         .insert(loaded)
         .0

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_core::subject;
 use mainstem_streams::config::{SOFT_LIMIT_KEY, StreamConfig};
 use wire_kafka::ErrorCode;
 
 use super::Partitioner;
 use super::pattern::Pattern;
+use crate::commands::ConfigChange;
 use crate::error::{Refused, refused};
 use crate::groups::offsets;
-use crate::orders::Change;
 use crate::scope::Scope;
 use crate::topic::Topic;
 
@@ -22,12 +22,12 @@ pub(crate) const SETTINGS: [&str; 3] = [FROM, TO, PARTITIONER];
 /// Present until all partitions of a new topic exist. Capturing earlier would refuse publishers.
 pub(crate) const INCOMPLETE: &str = "mainstem.incomplete";
 /// Suffix that turns a setting's name into the metadata key of the user who set it.
-const OWNER: &str = ".owner";
+const OWNER_SUFFIX: &str = ".owner";
 const MAX_FILTERS: usize = 32;
 
 /// Whether this is the metadata key of a routing setting, of its owner, or [`INCOMPLETE`].
-pub(crate) fn is_stored(key: &str) -> bool {
-    key == INCOMPLETE || SETTINGS.contains(&key.strip_suffix(OWNER).unwrap_or(key))
+pub(crate) fn is_routing_key(key: &str) -> bool {
+    key == INCOMPLETE || SETTINGS.contains(&key.strip_suffix(OWNER_SUFFIX).unwrap_or(key))
 }
 
 pub(crate) fn is_routed(config: &StreamConfig) -> bool {
@@ -37,7 +37,7 @@ pub(crate) fn is_routed(config: &StreamConfig) -> bool {
 pub(super) fn owner<'a>(config: &'a StreamConfig, setting: &str) -> Option<&'a str> {
     config
         .metadata
-        .get(&*format!("{setting}{OWNER}"))
+        .get(&*format!("{setting}{OWNER_SUFFIX}"))
         .map(|user| &**user)
 }
 
@@ -61,10 +61,10 @@ pub(crate) fn patterns(config: &StreamConfig, setting: &str) -> Vec<Pattern> {
 }
 
 /// Stores a value, or removes an empty one.
-pub(crate) fn take(config: &mut StreamConfig, key: &str, value: Option<&str>) -> Result<(), String> {
+pub(crate) fn set(config: &mut StreamConfig, key: &str, value: Option<&str>) -> Result<(), String> {
     match value.filter(|value| !value.is_empty()) {
         Some(value) => {
-            parse(key, value).map_err(|why| format!("invalid value for {key}: {why}"))?;
+            parse(key, value).map_err(|reason| format!("invalid value for {key}: {reason}"))?;
             config.metadata.insert(key.into(), value.into())
         }
         None => config.metadata.remove(key),
@@ -77,8 +77,8 @@ pub(super) fn permits(owner: &Principal, topic: &Topic, setting: &str) -> bool {
     patterns(&topic.config, setting)
         .iter()
         .all(|Pattern { filter, .. }| match setting {
-            FROM => topic.may_write(owner) && owner.may_receive_all(filter, Reach::Topics),
-            _ => topic.may_read(owner) && owner.may_publish_all(filter, Reach::Topics),
+            FROM => topic.may_write(owner) && owner.may_receive_all(filter, WildcardScope::Topics),
+            _ => topic.may_read(owner) && owner.may_publish_all(filter, WildcardScope::Topics),
         })
 }
 
@@ -138,25 +138,25 @@ impl Scope<'_> {
     pub(crate) async fn check_change(
         &self,
         topic: &Topic,
-        change: &mut Change,
+        change: &mut ConfigChange,
         validate_only: bool,
     ) -> Result<StreamConfig, Refused> {
-        let invalid = |why: String| (ErrorCode::INVALID_CONFIG, why);
+        let invalid = |reason: String| (ErrorCode::INVALID_CONFIG, reason);
         if let Some((name, _)) = change
             .settings
             .iter()
-            .find(|(name, _)| name.ends_with(OWNER) || name == INCOMPLETE || name == SOFT_LIMIT_KEY)
+            .find(|(name, _)| name.ends_with(OWNER_SUFFIX) || name == INCOMPLETE || name == SOFT_LIMIT_KEY)
         {
             return Err(invalid(format!("unknown topic config {name:.100}")));
         }
         let config = change.apply(&topic.config)?;
         if !validate_only && crate::settings::schema_strategies(&config).is_some() {
-            let level = self.store.streams.level_5().await.map_err(refused)?;
-            level.ok_or_else(|| {
+            let format = self.store.streams.require_format_5().await.map_err(refused)?;
+            format.ok_or_else(|| {
                 invalid("schema validation requires format 5: upgrade all nodes first".into())
             })?;
         }
-        if !change.settings.iter().any(|(name, _)| is_stored(name)) {
+        if !change.settings.iter().any(|(name, _)| is_routing_key(name)) {
             return Ok(config);
         }
         if !topic.is_own() {
@@ -171,7 +171,7 @@ impl Scope<'_> {
         for setting in [FROM, TO] {
             if change.settings.iter().any(|(name, _)| name == setting) {
                 let owner = self.owner_after(topic, &route.topic, setting)?;
-                change.settings.push((format!("{setting}{OWNER}"), owner));
+                change.settings.push((format!("{setting}{OWNER_SUFFIX}"), owner));
             }
         }
         let streams = &self.store.streams;
@@ -183,8 +183,8 @@ impl Scope<'_> {
         }
         // Activating the format rules out a downgrade, which a dry run must not do.
         if !validate_only {
-            let level = streams.level_4().await.map_err(refused)?;
-            level.ok_or_else(|| {
+            let format = streams.require_format_4().await.map_err(refused)?;
+            format.ok_or_else(|| {
                 invalid("routing settings require format 4: upgrade all nodes first".into())
             })?;
             if route.to.is_some() {

@@ -16,9 +16,9 @@ use crate::routes::rules;
 use crate::service::Options;
 
 /// Kafka's `ConfigSource` codes.
-const OF_TOPIC: i8 = 1;
-const OF_BROKER: i8 = 4;
-const DEFAULT: i8 = 5;
+const SOURCE_TOPIC: i8 = 1;
+const SOURCE_BROKER: i8 = 4;
+const SOURCE_DEFAULT: i8 = 5;
 
 const PREFIX: &str = "kafka.";
 /// Key suffix for a value that was set explicitly but equals the default. Older nodes would treat a plain key as a non-default
@@ -49,10 +49,10 @@ impl Setting {
     fn get<'a>(&self, config: &'a StreamConfig) -> (&'a str, i8) {
         let own = self.stored(config, "").filter(|value| *value != self.default);
         match own.or_else(|| self.stored(config, EXPLICIT)) {
-            Some(value) => (value, OF_TOPIC),
+            Some(value) => (value, SOURCE_TOPIC),
             None => self
                 .stored(config, INHERITED)
-                .map_or((self.default, DEFAULT), |value| (value, OF_BROKER)),
+                .map_or((self.default, SOURCE_DEFAULT), |value| (value, SOURCE_BROKER)),
         }
     }
 
@@ -224,7 +224,7 @@ impl Compaction {
 }
 
 /// The value of a list setting after appending or subtracting `values`; `None` if the setting is not a list.
-pub fn listed(config: &StreamConfig, name: &str, values: &str, adds: bool) -> Option<String> {
+pub fn edit_list(config: &StreamConfig, name: &str, values: &str, adds: bool) -> Option<String> {
     let setting =
         table::all().find(|setting| setting.name == name && matches!(setting.kind, Kind::List(_)))?;
     let mut skipped = foldhash::HashSet::from_iter(items(values).filter(|_| !adds));
@@ -239,13 +239,13 @@ fn majority(config: &StreamConfig) -> i32 {
 
 /// Validates a setting on its own.
 pub fn check(name: &str, value: &str) -> Result<(), String> {
-    take(&mut StreamConfig::default(), name, Some(value))
+    apply(&mut StreamConfig::default(), name, Some(value))
 }
 
 /// Changes a setting; `None` restores its default.
-pub(crate) fn take(config: &mut StreamConfig, name: &str, value: Option<&str>) -> Result<(), String> {
-    if rules::is_stored(name) || name == SOFT_LIMIT_KEY {
-        return rules::take(config, name, value);
+pub(crate) fn apply(config: &mut StreamConfig, name: &str, value: Option<&str>) -> Result<(), String> {
+    if rules::is_routing_key(name) || name == SOFT_LIMIT_KEY {
+        return rules::set(config, name, value);
     }
     let Some(setting) = table::all().find(|setting| setting.name == name) else {
         // MirrorMaker resets all settings that its source knows.
@@ -273,34 +273,36 @@ pub(crate) fn take(config: &mut StreamConfig, name: &str, value: Option<&str>) -
 /// Restores all defaults.
 pub(crate) fn reset(config: &mut StreamConfig) {
     table::all().for_each(|setting| setting.set(config, None));
-    config.metadata.retain(|key, _| !rules::is_stored(key));
+    config.metadata.retain(|key, _| !rules::is_routing_key(key));
     export_limits(config);
 }
 
 /// The settings of a topic. `max_batch_bytes` is the broker's default.
-pub fn show(config: &StreamConfig, max_batch_bytes: usize) -> Vec<DescribedConfig> {
+pub fn describe(config: &StreamConfig, max_batch_bytes: usize) -> Vec<DescribedConfig> {
     let mut config = config.clone();
     import_limits(&mut config);
     let one = |setting: &Setting| {
         let (value, source) = match setting.get(&config) {
-            ("-1", _) if setting.name == table::MAX_MESSAGE.name => (max_batch_bytes.to_string(), DEFAULT),
-            (_, DEFAULT) if setting.name == table::MIN_IN_SYNC.name => {
-                (majority(&config).to_string(), DEFAULT)
+            ("-1", _) if setting.name == table::MAX_MESSAGE.name => {
+                (max_batch_bytes.to_string(), SOURCE_DEFAULT)
+            }
+            (_, SOURCE_DEFAULT) if setting.name == table::MIN_IN_SYNC.name => {
+                (majority(&config).to_string(), SOURCE_DEFAULT)
             }
             (value, source) => (value.to_owned(), source),
         };
-        described(setting.name, value, setting.kind, source)
+        described_config(setting.name, value, setting.kind, source)
     };
     // Show these only if set, because tools send back what they are shown, possibly to a broker that does not know them.
     let optional = table::OPTIONAL
         .iter()
-        .filter(|setting| setting.get(&config).1 == OF_TOPIC);
+        .filter(|setting| setting.get(&config).1 == SOURCE_TOPIC);
     let routing = rules::SETTINGS.into_iter().filter_map(|name| {
-        Some(described(
+        Some(described_config(
             name,
             config.metadata.get(name)?.to_string(),
             Kind::Text,
-            OF_TOPIC,
+            SOURCE_TOPIC,
         ))
     });
     table::STANDARD
@@ -312,14 +314,14 @@ pub fn show(config: &StreamConfig, max_batch_bytes: usize) -> Vec<DescribedConfi
 }
 
 /// Describes a read-only broker setting from the configuration file.
-pub fn of_broker(name: &str, value: impl ToString) -> DescribedConfig {
+pub fn describe_broker_setting(name: &str, value: impl ToString) -> DescribedConfig {
     DescribedConfig {
         is_read_only: true,
-        ..described(name, value.to_string(), Kind::Text, OF_BROKER)
+        ..described_config(name, value.to_string(), Kind::Text, SOURCE_BROKER)
     }
 }
 
-fn described(name: &str, value: String, kind: Kind, source: i8) -> DescribedConfig {
+fn described_config(name: &str, value: String, kind: Kind, source: i8) -> DescribedConfig {
     DescribedConfig {
         name: name.to_owned(),
         synonyms: vec![ConfigSynonym {
@@ -339,19 +341,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_that_is_only_compacted_loses_nothing_by_age() {
+    fn compact_only_topic_ignores_retention_time() {
         let settings = [("retention.ms", "500"), ("cleanup.policy", "compact")];
         for first in [0, 1] {
             let mut config = StreamConfig::default();
             for (name, value) in [settings[first], settings[1 - first]] {
-                take(&mut config, name, Some(value)).unwrap();
+                apply(&mut config, name, Some(value)).unwrap();
             }
             assert_eq!(
-                (config.max_age_ns, show(&config, 7)[0].value.as_deref()),
+                (config.max_age_ns, describe(&config, 7)[0].value.as_deref()),
                 (0, Some("500"))
             );
-            let both = listed(&config, "cleanup.policy", "delete", true);
-            take(&mut config, "cleanup.policy", both.as_deref()).unwrap();
+            let both = edit_list(&config, "cleanup.policy", "delete", true);
+            apply(&mut config, "cleanup.policy", both.as_deref()).unwrap();
             assert_eq!(config.max_age_ns, 500_000_000);
             assert_eq!(Compaction::of(&config).unwrap().min_lag_ms, GRACE_MS);
         }
@@ -360,22 +362,22 @@ mod tests {
     #[test]
     fn stream_limits_take_precedence_over_stored_settings() {
         let mut config = StreamConfig::default();
-        take(&mut config, "retention.ms", Some("0")).unwrap();
+        apply(&mut config, "retention.ms", Some("0")).unwrap();
         assert_eq!(
-            (config.max_age_ns, show(&config, 7)[0].value.as_deref()),
+            (config.max_age_ns, describe(&config, 7)[0].value.as_deref()),
             (100_000_000, Some("0"))
         );
         config.max_age_ns = 0;
-        take(&mut config, "message.timestamp.type", Some("CreateTime")).unwrap();
+        apply(&mut config, "message.timestamp.type", Some("CreateTime")).unwrap();
         assert_eq!(
-            (config.max_age_ns, show(&config, 7)[0].value.as_deref()),
+            (config.max_age_ns, describe(&config, 7)[0].value.as_deref()),
             (0, Some("-1"))
         );
         assert!(!config.metadata.contains_key("kafka.message.timestamp.type"));
     }
 
     #[test]
-    fn what_is_shown_is_taken_again() {
+    fn described_settings_can_be_applied_again() {
         let mut config = StreamConfig {
             num_replicas: 3,
             ..StreamConfig::default()
@@ -385,18 +387,21 @@ mod tests {
             ("retention.bytes", "1000"),
             ("max.message.bytes", "500"),
         ] {
-            assert_eq!(take(&mut config, name, Some(value)), Ok(()));
+            assert_eq!(apply(&mut config, name, Some(value)), Ok(()));
         }
         assert_eq!(
             (config.max_age_ns, config.max_bytes, config.max_msg_size),
             (60_000_000_000, 1000, 500)
         );
-        for shown in [show(&config, 7), show(&StreamConfig::default(), 7)] {
+        for described in [describe(&config, 7), describe(&StreamConfig::default(), 7)] {
             let mut again = config.clone();
-            for setting in &shown {
-                assert_eq!(take(&mut again, &setting.name, setting.value.as_deref()), Ok(()));
+            for setting in &described {
+                assert_eq!(apply(&mut again, &setting.name, setting.value.as_deref()), Ok(()));
             }
-            let own = shown.iter().filter(|setting| setting.source == OF_TOPIC).count();
+            let own = described
+                .iter()
+                .filter(|setting| setting.source == SOURCE_TOPIC)
+                .count();
             assert!(own == 3 || own == 0);
         }
         for (name, value) in [
@@ -405,11 +410,15 @@ mod tests {
             ("min.insync.replicas", "3"),
             ("x", "1"),
         ] {
-            assert!(take(&mut config, name, Some(value)).is_err(), "{name}");
+            assert!(apply(&mut config, name, Some(value)).is_err(), "{name}");
         }
-        assert_eq!(take(&mut config, "retention.ms", None), Ok(()));
+        assert_eq!(apply(&mut config, "retention.ms", None), Ok(()));
         assert_eq!((config.max_age_ns, config.max_bytes), (0, 1000));
         reset(&mut config);
-        assert!(show(&config, 7).iter().all(|setting| setting.source == DEFAULT));
+        assert!(
+            describe(&config, 7)
+                .iter()
+                .all(|setting| setting.source == SOURCE_DEFAULT)
+        );
     }
 }

@@ -57,7 +57,7 @@ pub(crate) struct Transaction {
     /// The producer's ID and epoch before the last bump, in case it missed the response.
     previous: Option<Writer>,
     /// The producer and the transaction number that the latest transaction's markers carry.
-    marking: Writer,
+    marker_writer: Writer,
     number: u64,
     pub(crate) timeout_ms: i32,
     /// Start of the latest transaction, or of the producer's initialization, in milliseconds since the Unix epoch.
@@ -77,21 +77,21 @@ pub(crate) fn new_producer() -> Writer {
 
 impl Transaction {
     /// Whether a producer has initialized this ID.
-    pub(crate) fn is_known(&self) -> bool {
+    pub(crate) fn is_initialized(&self) -> bool {
         self.producer.id != 0
     }
 
     /// Handles `InitProducerId`, fencing the previous producer. `current` is set if an existing producer reinitializes.
     pub(crate) fn init(
         &mut self,
-        was: Option<Writer>,
+        current: Option<Writer>,
         timeout_ms: i32,
         now_ms: i64,
     ) -> Result<(), ErrorCode> {
-        match was {
-            _ if !self.is_known() => self.producer = new_producer(),
-            Some(_) if was == self.previous => return Ok(()),
-            Some(was) if was != self.producer => return Err(ErrorCode::PRODUCER_FENCED),
+        match current {
+            _ if !self.is_initialized() => self.producer = new_producer(),
+            Some(_) if current == self.previous => return Ok(()),
+            Some(current) if current != self.producer => return Err(ErrorCode::PRODUCER_FENCED),
             _ => self.next_epoch(),
         }
         self.state = if self.state == State::Ongoing {
@@ -99,13 +99,13 @@ impl Transaction {
         } else {
             State::Empty
         };
-        (self.previous, self.timeout_ms, self.begun_ms) = (was, timeout_ms, now_ms);
+        (self.previous, self.timeout_ms, self.begun_ms) = (current, timeout_ms, now_ms);
         Ok(())
     }
 
     pub(crate) fn check(&self, producer: Writer) -> Result<(), ErrorCode> {
         match (
-            self.is_known() && producer.id == self.producer.id,
+            self.is_initialized() && producer.id == self.producer.id,
             producer.epoch == self.producer.epoch,
         ) {
             (true, true) => Ok(()),
@@ -120,18 +120,23 @@ impl Transaction {
         if self.state != State::Ongoing {
             self.number += 1;
             (self.state, self.begun_ms) = (State::Ongoing, now_ms);
-            (self.marking, self.previous) = (producer, None);
+            (self.marker_writer, self.previous) = (producer, None);
         }
         Ok(())
     }
 
     /// Decides to commit or abort. With `bumps_epoch`, each transaction has its own epoch (KIP-890).
-    pub(crate) fn end(&mut self, producer: Writer, commits: bool, is_last: bool) -> Result<(), ErrorCode> {
+    pub(crate) fn end(
+        &mut self,
+        producer: Writer,
+        commits: bool,
+        bumps_epoch: bool,
+    ) -> Result<(), ErrorCode> {
         let (decided, complete) = match commits {
             true => (State::PrepareCommit, State::CompleteCommit),
             false => (State::PrepareAbort, State::CompleteAbort),
         };
-        let ended_by = if is_last {
+        let ended_by = if bumps_epoch {
             self.previous
         } else {
             Some(self.producer)
@@ -141,11 +146,11 @@ impl Transaction {
         }
         self.check(producer)?;
         // Under KIP-890 a producer adds partitions by producing, so it may abort without knowing whether a transaction began.
-        if self.state != State::Ongoing && (commits || !is_last) {
+        if self.state != State::Ongoing && (commits || !bumps_epoch) {
             return Err(ErrorCode::INVALID_TXN_STATE);
         }
         self.state = decided;
-        if is_last {
+        if bumps_epoch {
             self.next_epoch();
         }
         Ok(())
@@ -156,7 +161,7 @@ impl Transaction {
     }
 
     /// Aborts a transaction that timed out, and fences its producer.
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn abort_on_timeout(&mut self) {
         self.state = State::PrepareAbort;
         self.next_epoch();
     }
@@ -180,7 +185,7 @@ impl Transaction {
             State::Empty | State::PrepareAbort | State::CompleteAbort => MarkerKind::Abort,
         };
         Marker {
-            writer: self.marking,
+            writer: self.marker_writer,
             number: self.number,
             kind,
         }
@@ -189,7 +194,7 @@ impl Transaction {
     fn next_epoch(&mut self) {
         self.previous = Some(self.producer);
         self.producer.epoch += 1;
-        self.marking = self.producer;
+        self.marker_writer = self.producer;
         if self.producer.epoch >= LAST_EPOCH {
             self.producer = new_producer();
         }
@@ -197,7 +202,11 @@ impl Transaction {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION, self.state as u8];
-        for writer in [self.producer, self.previous.unwrap_or_default(), self.marking] {
+        for writer in [
+            self.producer,
+            self.previous.unwrap_or_default(),
+            self.marker_writer,
+        ] {
             put_writer(&mut out, writer);
         }
         out.put_varint(self.number);
@@ -222,7 +231,7 @@ impl Transaction {
             state: *State::ALL.get(usize::from(reader.u8()?)).ok_or(Truncated)?,
             producer: get_writer(reader)?,
             previous: Some(get_writer(reader)?).filter(|previous| previous.id != 0),
-            marking: get_writer(reader)?,
+            marker_writer: get_writer(reader)?,
             number: reader.varint()?,
             timeout_ms: reader.signed()? as i32,
             begun_ms: reader.signed()?,
@@ -274,96 +283,99 @@ mod tests {
     const FENCED: Result<(), ErrorCode> = Err(ErrorCode::PRODUCER_FENCED);
 
     fn ongoing(epoch: u16) -> (Transaction, Writer) {
-        let mut known = Transaction::default();
-        known.init(None, 100, 0).unwrap();
-        known.producer.epoch = epoch;
-        let producer = known.producer;
-        known.open(producer, 5).unwrap();
-        (known, producer)
+        let mut transaction = Transaction::default();
+        transaction.init(None, 100, 0).unwrap();
+        transaction.producer.epoch = epoch;
+        let producer = transaction.producer;
+        transaction.open(producer, 5).unwrap();
+        (transaction, producer)
     }
 
     #[test]
-    fn an_end_that_is_said_again_changes_nothing() {
-        for (commits, is_last) in [(true, true), (true, false), (false, true), (false, false)] {
-            let (mut known, producer) = ongoing(0);
-            known.end(producer, commits, is_last).unwrap();
-            assert_eq!(known.producer.epoch, u16::from(is_last));
-            known.complete();
-            let before = known.clone();
-            assert_eq!(known.end(producer, commits, is_last), Ok(()));
-            assert!(known.end(producer, !commits, is_last).is_err());
-            assert_eq!(known, before);
+    fn repeated_end_is_idempotent() {
+        for (commits, bumps_epoch) in [(true, true), (true, false), (false, true), (false, false)] {
+            let (mut transaction, producer) = ongoing(0);
+            transaction.end(producer, commits, bumps_epoch).unwrap();
+            assert_eq!(transaction.producer.epoch, u16::from(bumps_epoch));
+            transaction.complete();
+            let before = transaction.clone();
+            assert_eq!(transaction.end(producer, commits, bumps_epoch), Ok(()));
+            assert!(transaction.end(producer, !commits, bumps_epoch).is_err());
+            assert_eq!(transaction, before);
         }
     }
 
     #[test]
-    fn who_is_replaced_can_not_come_back() {
-        let (mut known, old) = ongoing(0);
-        known.init(None, 100, 9).unwrap();
+    fn replaced_producer_is_fenced() {
+        let (mut transaction, old) = ongoing(0);
+        transaction.init(None, 100, 9).unwrap();
         assert_eq!(
-            (known.marker().kind, known.marker().writer.epoch),
+            (transaction.marker().kind, transaction.marker().writer.epoch),
             (MarkerKind::Abort, 1)
         );
-        known.complete();
+        transaction.complete();
         assert_eq!(
             [
-                known.open(old, 9),
-                known.end(old, false, true),
-                known.init(Some(old), 100, 9)
+                transaction.open(old, 9),
+                transaction.end(old, false, true),
+                transaction.init(Some(old), 100, 9)
             ],
             [FENCED; 3]
         );
     }
 
     #[test]
-    fn who_took_too_long_commits_nothing_and_may_begin_again() {
-        let (mut known, old) = ongoing(0);
-        assert!(!known.is_overdue(105) && known.is_overdue(106));
-        known.give_up();
-        known.complete();
+    fn timed_out_producer_cannot_commit_but_can_reinitialize() {
+        let (mut transaction, old) = ongoing(0);
+        assert!(!transaction.is_overdue(105) && transaction.is_overdue(106));
+        transaction.abort_on_timeout();
+        transaction.complete();
         assert_eq!(
             [
-                known.open(old, 9),
-                known.end(old, true, true),
-                known.end(old, true, false)
+                transaction.open(old, 9),
+                transaction.end(old, true, true),
+                transaction.end(old, true, false)
             ],
             [FENCED; 3]
         );
         assert_eq!(
-            [known.end(old, false, true), known.init(Some(old), 100, 9)],
+            [
+                transaction.end(old, false, true),
+                transaction.init(Some(old), 100, 9)
+            ],
             [Ok(()); 2]
         );
-        assert_eq!(known.producer.epoch, 1);
+        assert_eq!(transaction.producer.epoch, 1);
     }
 
     #[test]
-    fn behind_the_last_epoch_comes_another_id() {
-        let (mut known, old) = ongoing(LAST_EPOCH - 1);
-        known.end(old, true, true).unwrap();
+    fn epoch_exhaustion_assigns_a_new_producer_id() {
+        let (mut transaction, old) = ongoing(LAST_EPOCH - 1);
+        transaction.end(old, true, true).unwrap();
         assert_eq!(
-            known.marker().writer,
+            transaction.marker().writer,
             Writer {
                 epoch: LAST_EPOCH,
                 ..old
             }
         );
-        assert!(known.producer.id != old.id && known.producer.epoch == 0);
-        known.complete();
-        assert_eq!(known.end(old, true, true), Ok(()));
+        assert!(transaction.producer.id != old.id && transaction.producer.epoch == 0);
+        transaction.complete();
+        assert_eq!(transaction.end(old, true, true), Ok(()));
     }
 
     proptest! {
         #[test]
         fn round_trip(ends: Option<bool>, streams: Vec<u64>, offsets: Vec<(String, Partition, i64)>) {
-            let (mut known, producer) = ongoing(7);
-            known.streams.extend(streams.into_iter().map(StreamId));
+            let (mut transaction, producer) = ongoing(7);
+            transaction.streams.extend(streams.into_iter().map(StreamId));
             for (group, partition, offset) in offsets {
-                known.offsets.entry(group).or_default().insert(partition, Committed { is_known_epoch: true, offset, ..Committed::default() });
+                transaction.offsets.entry(group).or_default().insert(partition, Committed { is_known_epoch: true, offset, ..Committed::default() });
             }
             if let Some(commits) = ends {
-                known.end(producer, commits, true).unwrap();
+                transaction.end(producer, commits, true).unwrap();
             }
-            prop_assert_eq!(Transaction::decode(&known.encode()), Ok(known));
+            prop_assert_eq!(Transaction::decode(&transaction.encode()), Ok(transaction));
         }
     }
 }

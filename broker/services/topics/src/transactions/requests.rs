@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use mainstem_record::{Reader, Truncated, Writer as _};
-use mainstem_streams::Place;
+use mainstem_streams::LeaderLocation;
 use mainstem_streams::command::{StreamId, Writer};
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
@@ -14,10 +14,10 @@ use wire_kafka::messages::{
     TxnOffsetCommitResponse,
 };
 
+use super::guard::TransactionGuard;
 use super::record::{State, get_streams, get_writer, new_producer, put_streams, put_writer};
-use super::turn::Turn;
 use crate::calls::{self, text};
-use crate::groups::{Whom, fail_rest, offsets};
+use crate::groups::{MemberRef, fail_remaining, offsets};
 use crate::scope::Scope;
 use crate::service::Topics;
 use crate::topic::Topic;
@@ -39,28 +39,35 @@ pub(crate) struct Enlistment {
 
 impl Enlistment {
     /// Sends the request to the coordinator, or executes it if that is this node.
-    pub(crate) async fn give(&self, store: &Topics) -> Result<(), ErrorCode> {
-        let Some(Place::There(node)) = store.streams.place(&self.account, offsets::STREAM) else {
-            return self.carry_out(store).await;
+    pub(crate) async fn send(&self, store: &Topics) -> Result<(), ErrorCode> {
+        let Some(LeaderLocation::Remote(node)) = store
+            .streams
+            .leader_location_by_name(&self.account, offsets::STREAM)
+        else {
+            return self.execute(store).await;
         };
-        let done = match store.streams.ask_front(node, calls::enlistment(self)).await {
-            Ok(Some(answer)) => calls::read_outcome(&answer).map_err(|(error, _)| error),
+        let result = match store
+            .streams
+            .call_frontend(node, calls::enlistment_request(self))
+            .await
+        {
+            Ok(Some(response)) => calls::decode_outcome(&response).map_err(|(error, _)| error),
             _ => Err(ErrorCode::NOT_COORDINATOR),
         };
-        if done == Err(ErrorCode::NOT_COORDINATOR) {
+        if result == Err(ErrorCode::NOT_COORDINATOR) {
             store.streams.forget_leader(&self.account, offsets::STREAM, node);
         }
-        done
+        result
     }
 
-    pub(crate) async fn carry_out(&self, store: &Topics) -> Result<(), ErrorCode> {
-        let turn = Turn::take(store, &self.account, &self.id).await?;
-        let added = turn.change(|transaction| {
+    pub(crate) async fn execute(&self, store: &Topics) -> Result<(), ErrorCode> {
+        let guard = TransactionGuard::acquire(store, &self.account, &self.id).await?;
+        let added = guard.change(|transaction| {
             transaction.streams.extend(&self.streams);
             transaction.open(self.producer, store.now_ms())
         });
         added.await?;
-        turn.mark(&self.streams).await
+        guard.write_markers(&self.streams).await
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -95,17 +102,18 @@ impl Scope<'_> {
     }
 
     async fn init(&self, id: &str, request: &InitProducerIdRequest) -> Result<Writer, ErrorCode> {
-        let (timeout_ms, most_ms) = (
+        let (timeout_ms, max_ms) = (
             request.transaction_timeout_ms,
             self.store.options.load().max_transaction_ms,
         );
-        if timeout_ms <= 0 || timeout_ms as u64 > most_ms {
+        if timeout_ms <= 0 || timeout_ms as u64 > max_ms {
             return Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT);
         }
-        let was = (request.producer_id >= 0).then(|| writer(request.producer_id, request.producer_epoch));
-        let turn = Turn::take(self.store, self.account(), id).await?;
-        let known = turn.change(|transaction| transaction.init(was, timeout_ms, self.store.now_ms()));
-        Ok(known.await?.producer)
+        let current = (request.producer_id >= 0).then(|| writer(request.producer_id, request.producer_epoch));
+        let guard = TransactionGuard::acquire(self.store, self.account(), id).await?;
+        let initialized =
+            guard.change(|transaction| transaction.init(current, timeout_ms, self.store.now_ms()));
+        Ok(initialized.await?.producer)
     }
 
     /// Adds either all of the partitions or none.
@@ -115,9 +123,9 @@ impl Scope<'_> {
             writer(request.producer_id, request.producer_epoch),
         );
         let (mut topics, mut is_refused) = (Vec::new(), false);
-        for of_topic in request.topics {
-            let topic = self.topic(&of_topic.name);
-            let partitions = of_topic.partitions.iter().map(|&partition| {
+        for requested in request.topics {
+            let topic = self.topic(&requested.name);
+            let partitions = requested.partitions.iter().map(|&partition| {
                 let stream = self.partition(topic.as_ref(), partition, Topic::may_write);
                 enlistment.streams.extend(stream.iter().map(|stream| stream.id()));
                 is_refused |= stream.is_err();
@@ -128,14 +136,14 @@ impl Scope<'_> {
             });
             topics.push(CommittedTopic {
                 partitions: partitions.collect(),
-                name: of_topic.name,
+                name: requested.name,
             });
         }
         let added = match is_refused {
             true => Err(ErrorCode::OPERATION_NOT_ATTEMPTED),
-            false => enlistment.carry_out(self.store).await,
+            false => enlistment.execute(self.store).await,
         };
-        fail_rest(&mut topics, added.err().unwrap_or_default());
+        fail_remaining(&mut topics, added.err().unwrap_or_default());
         AddPartitionsToTxnResponse {
             throttle_ms: 0,
             topics,
@@ -153,27 +161,27 @@ impl Scope<'_> {
 
     /// Offsets are stored in the transaction's own row, so this only has to begin the transaction.
     pub async fn add_offsets(&self, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
-        let nothing = self.enlistment(
+        let no_partitions = self.enlistment(
             request.transactional_id,
             writer(request.producer_id, request.producer_epoch),
         );
         AddOffsetsToTxnResponse {
             throttle_ms: 0,
-            error: nothing.carry_out(self.store).await.err().unwrap_or_default(),
+            error: no_partitions.execute(self.store).await.err().unwrap_or_default(),
         }
     }
 
     /// Commits offsets with a transaction. With `may_begin`, it need not be open yet (KIP-890).
-    pub async fn commit_later(
+    pub async fn commit_in_transaction(
         &self,
         request: TxnOffsetCommitRequest,
         may_begin: bool,
     ) -> TxnOffsetCommitResponse {
-        let plain = |of: TxnCommitPartition| CommitPartition {
-            partition: of.partition,
-            offset: of.offset,
-            leader_epoch: of.leader_epoch,
-            metadata: of.metadata,
+        let plain = |requested: TxnCommitPartition| CommitPartition {
+            partition: requested.partition,
+            offset: requested.offset,
+            leader_epoch: requested.leader_epoch,
+            metadata: requested.metadata,
         };
         let topics = request.topics.into_iter().map(|topic| CommitTopic {
             name: topic.name,
@@ -181,24 +189,25 @@ impl Scope<'_> {
         });
         let (mut topics, commits) = self.check_commits(&request.group, topics.collect());
         let producer = writer(request.producer_id, request.producer_epoch);
-        let whom = Whom {
+        let member_ref = MemberRef {
             member: &request.member,
             instance: request.instance.as_deref(),
         };
-        let noted = async {
-            let turn = Turn::take(self.store, self.account(), &request.transactional_id).await?;
+        let recorded = async {
+            let guard =
+                TransactionGuard::acquire(self.store, self.account(), &request.transactional_id).await?;
             let entry = self.entry(&request.group).await?;
             // Hold the offsets lock, so that the partitions' next owner fetches its offsets either before this member is
             // validated or after they are recorded as pending.
             let _offsets = entry.offsets.lock().await;
-            let noted = turn.change(|transaction| {
+            let recorded = guard.change(|transaction| {
                 transaction.check(producer)?;
                 if !may_begin && transaction.state != State::Ongoing {
                     return Err(ErrorCode::INVALID_TXN_STATE);
                 }
                 entry
                     .members()
-                    .may_commit_later(whom, request.generation, Instant::now())?;
+                    .may_commit_in_transaction(member_ref, request.generation, Instant::now())?;
                 transaction
                     .offsets
                     .entry(request.group.clone())
@@ -206,15 +215,15 @@ impl Scope<'_> {
                     .extend(commits);
                 transaction.open(producer, self.store.now_ms())
             });
-            noted.await
+            recorded.await
         };
-        let error = match noted.await.err().unwrap_or_default() {
+        let error = match recorded.await.err().unwrap_or_default() {
             ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
             // Clients do not expect this code from a group coordinator.
             ErrorCode::CONCURRENT_TRANSACTIONS => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             error => error,
         };
-        fail_rest(&mut topics, error);
+        fail_remaining(&mut topics, error);
         TxnOffsetCommitResponse {
             throttle_ms: 0,
             topics,
@@ -225,8 +234,9 @@ impl Scope<'_> {
     pub async fn end_transaction(&self, request: EndTxnRequest, bumps_epoch: bool) -> EndTxnResponse {
         let producer = writer(request.producer_id, request.producer_epoch);
         let ended = async {
-            let turn = Turn::take(self.store, self.account(), &request.transactional_id).await?;
-            let ended = turn.change(|transaction| transaction.end(producer, request.commits, bumps_epoch));
+            let guard =
+                TransactionGuard::acquire(self.store, self.account(), &request.transactional_id).await?;
+            let ended = guard.change(|transaction| transaction.end(producer, request.commits, bumps_epoch));
             Ok(ended.await?.producer)
         };
         let next = ended.await;

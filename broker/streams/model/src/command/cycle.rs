@@ -2,7 +2,7 @@
 
 use mainstem_record::headers;
 
-use crate::level::Level6;
+use crate::format_version::Format6;
 
 /// How a full outbox treats a copy. Format 6.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,10 +18,10 @@ pub enum Cycle {
 
 impl Cycle {
     /// Classifies a copy by its header block, for a destination that is in a cycle with the sender.
-    pub fn of(_: Level6, destination: &str, block: &[u8]) -> Self {
+    pub fn classify(_: Format6, destination: &str, block: &[u8]) -> Self {
         let origin = headers::value(block, "Nats-Stream-Source")
             .and_then(|value| value.split(|byte| *byte == b' ').next());
-        if Self::rounds(destination, block) > 0 || origin == Some(destination.as_bytes()) {
+        if Self::republish_count(destination, block) > 0 || origin == Some(destination.as_bytes()) {
             Self::Returning
         } else {
             Self::Passing
@@ -29,7 +29,7 @@ impl Cycle {
     }
 
     /// Counts how often `stream` has republished the message with this header block.
-    pub fn rounds(stream: &str, block: &[u8]) -> usize {
+    pub fn republish_count(stream: &str, block: &[u8]) -> usize {
         headers::lines(block)
             .filter(|line| *line == (&b"Nats-Stream"[..], stream.as_bytes()))
             .count()

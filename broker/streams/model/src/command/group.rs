@@ -2,7 +2,7 @@
 
 use mainstem_record::{Reader, Writer};
 
-use super::{GROUP, InvalidCommand, Storable, StreamId, begin};
+use super::{GROUP, InvalidCommand, Storable, StreamId, put_header};
 
 /// Precedes `count` [publishes](super::Publish) to its stream, and keeps them in one entry. After one is refused, the rest are
 /// not stored.
@@ -15,7 +15,7 @@ pub struct Group {
 
 impl Storable for Group {
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>) {
-        begin(out, GROUP, stream);
+        put_header(out, GROUP, stream);
         out.put_varint(self.count.into());
         out.put_u8(self.is_atomic.into());
     }
@@ -32,7 +32,7 @@ impl Group {
 
     /// Decodes a `Group` command; `None` for any other command.
     #[inline]
-    pub fn of(command: &[u8]) -> Option<(StreamId, Self)> {
+    pub fn from_command(command: &[u8]) -> Option<(StreamId, Self)> {
         Self::decode(command.strip_prefix(&[GROUP])?).ok()
     }
 }
@@ -48,7 +48,7 @@ mod tests {
         fn round_trips(stream: u64, count: u32, is_atomic: bool) {
             let (group, mut bytes) = (Group { count, is_atomic }, Vec::new());
             group.encode_for(StreamId(stream), &mut bytes);
-            prop_assert_eq!(Group::of(&bytes), Some((StreamId(stream), group)));
+            prop_assert_eq!(Group::from_command(&bytes), Some((StreamId(stream), group)));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use mainstem_record::{Reader, Record, Writer};
 
-use super::{Conditions, IMPORT, InvalidCommand, Storable, StreamId, begin};
+use super::{Conditions, IMPORT, InvalidCommand, Storable, StreamId, put_header};
 
 /// Stores a message of a mirror's origin or of another server. Sequences that it skips count as deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct Import<'a> {
 
 impl Storable for Import<'_> {
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>) {
-        begin(out, IMPORT, stream);
+        put_header(out, IMPORT, stream);
         out.put_u8(self.is_mirror.into());
         out.put_varint(self.previous);
         out.put_varint(self.seq.wrapping_sub(self.previous));

@@ -20,7 +20,7 @@ mod write;
 pub use cycle::Cycle;
 pub use group::Group;
 pub use import::Import;
-pub use moving::{Step, Summary, TakeIn};
+pub use moving::{MovedMessage, Step, Summary};
 pub use progress::{Pending, Progress, SeqPair};
 pub use publish::{Conditions, Link, Publish, Rollup, SourceSeq};
 pub use share::Share;
@@ -124,7 +124,7 @@ pub enum Command {
         step: Step,
     },
     /// Begins or ends a transaction. Format 2.
-    Mark {
+    TransactionMarker {
         stream: StreamId,
         marker: Marker,
     },
@@ -150,7 +150,7 @@ pub enum Outcome {
     /// Applied, and removed this many messages.
     Done { removed: u64 },
     /// Removed this many messages, but more remain: the command must be proposed again.
-    Partly { removed: u64 },
+    Partial { removed: u64 },
 }
 
 /// Error from decoding a command.
@@ -180,9 +180,9 @@ const UPDATE_CONSUMER: u8 = 9;
 const DELETE_CONSUMER: u8 = 10;
 const PROGRESS: u8 = 11;
 const MOVING: u8 = 12;
-const TAKE_IN: u8 = 13;
+const MOVED_MESSAGE: u8 = 13;
 const WRITE: u8 = 14;
-const MARK: u8 = 15;
+const TRANSACTION_MARKER: u8 = 15;
 const COMPACT: u8 = 16;
 const SHARE: u8 = 17;
 const CONDITIONAL_SHARE: u8 = 18;
@@ -198,7 +198,7 @@ const TIMED: u8 = 70;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decoded<'a> {
     Publish(StreamId, Publish<'a>),
-    TakeIn(StreamId, TakeIn<'a>),
+    MovedMessage(StreamId, MovedMessage<'a>),
     Write(StreamId, Box<Write<'a>>),
     Share(StreamId, Share<'a>),
     Group(StreamId, Group),
@@ -215,9 +215,9 @@ impl<'a> Decoded<'a> {
                 let (stream, publish) = Publish::decode(&bytes[1..])?;
                 Ok(Self::Publish(stream, publish))
             }
-            Some(&TAKE_IN) => {
-                let (stream, taken) = TakeIn::decode(&bytes[1..])?;
-                Ok(Self::TakeIn(stream, taken))
+            Some(&MOVED_MESSAGE) => {
+                let (stream, moved) = MovedMessage::decode(&bytes[1..])?;
+                Ok(Self::MovedMessage(stream, moved))
             }
             Some(&GROUP) => Group::decode(&bytes[1..]).map(|(stream, group)| Self::Group(stream, group)),
             Some(&WRITE) => {
@@ -240,15 +240,15 @@ impl<'a> Decoded<'a> {
 /// Returns the record of command `ordinal` in an entry, resolving shares. `None` if the command stores no message or was omitted
 /// from the entry.
 #[inline]
-pub fn record_in<'a>(
+pub fn record_at<'a>(
     entry: &EntryReader<'a>,
     ordinal: usize,
 ) -> Result<Option<(StreamId, Record<'a>)>, InvalidCommand> {
     let command = entry.command(ordinal).ok_or(InvalidCommand::Value)?;
-    match Share::of(command) {
+    match Share::from_command(command) {
         Some((stream, share)) => Ok(Some((
             stream,
-            share.publish(ordinal, |at| entry.command(at))?.record,
+            share.resolve(ordinal, |at| entry.command(at))?.record,
         ))),
         None => record_of(command),
     }
@@ -256,7 +256,7 @@ pub fn record_in<'a>(
 
 /// Returns the record of a publish without conditions, or `None` for any other command.
 #[inline]
-pub fn unconditional(command: &[u8]) -> Option<Record<'_>> {
+pub fn unconditional_record(command: &[u8]) -> Option<Record<'_>> {
     let mut reader = Reader::new(command.strip_prefix(&[PUBLISH])?);
     reader.varint().ok()?;
     Record::decode(reader.rest().strip_prefix(&[0])?).ok()
@@ -268,7 +268,9 @@ fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCo
         Some(&PUBLISH) => publish::record_of(&command[1..]).map(Some),
         Some(&TIMED) => Timed::decode(&command[1..]).map(|(stream, timed)| Some((stream, timed.record?))),
         Some(&IMPORT) => Import::decode(&command[1..]).map(|(stream, import)| Some((stream, import.record?))),
-        Some(&TAKE_IN) => TakeIn::decode(&command[1..]).map(|(stream, taken)| Some((stream, taken.record))),
+        Some(&MOVED_MESSAGE) => {
+            MovedMessage::decode(&command[1..]).map(|(stream, moved)| Some((stream, moved.record)))
+        }
         Some(&WRITE) => {
             Write::decode(&command[1..]).map(|(stream, write)| Some((stream, write.publish.record)))
         }
@@ -298,32 +300,32 @@ impl Command {
                 account,
                 config,
             } => {
-                begin(out, CREATE_STREAM, *stream);
+                put_header(out, CREATE_STREAM, *stream);
                 out.put_bytes(account.as_bytes());
                 config.encode(out);
             }
             Self::UpdateStream { stream, config } => {
-                begin(out, UPDATE_STREAM, *stream);
+                put_header(out, UPDATE_STREAM, *stream);
                 config.encode(out);
             }
-            Self::DeleteStream { stream } => begin(out, DELETE_STREAM, *stream),
+            Self::DeleteStream { stream } => put_header(out, DELETE_STREAM, *stream),
             Self::Purge {
                 stream,
                 filter,
                 below_seq,
                 keep,
             } => {
-                begin(out, PURGE, *stream);
+                put_header(out, PURGE, *stream);
                 out.put_bytes(filter.as_bytes());
                 out.put_varint(*below_seq);
                 out.put_varint(*keep);
             }
             Self::DeleteMessage { stream, seq } => {
-                begin(out, DELETE_MESSAGE, *stream);
+                put_header(out, DELETE_MESSAGE, *stream);
                 out.put_varint(*seq);
             }
             Self::Expire { stream, before_ns } => {
-                begin(out, EXPIRE, *stream);
+                put_header(out, EXPIRE, *stream);
                 out.put_varint(*before_ns);
             }
             Self::CreateConsumer {
@@ -332,7 +334,7 @@ impl Command {
                 start_seq,
                 config,
             } => {
-                begin(out, CREATE_CONSUMER, *stream);
+                put_header(out, CREATE_CONSUMER, *stream);
                 out.put_varint(consumer.0);
                 out.put_varint(*start_seq);
                 config.encode(out);
@@ -342,12 +344,12 @@ impl Command {
                 consumer,
                 config,
             } => {
-                begin(out, UPDATE_CONSUMER, *stream);
+                put_header(out, UPDATE_CONSUMER, *stream);
                 out.put_varint(consumer.0);
                 config.encode(out);
             }
             Self::DeleteConsumer { stream, consumer } => {
-                begin(out, DELETE_CONSUMER, *stream);
+                put_header(out, DELETE_CONSUMER, *stream);
                 out.put_varint(consumer.0);
             }
             Self::Progress(progress) => progress.encode(out),
@@ -356,16 +358,16 @@ impl Command {
                 consumer,
                 start_seq,
             } => {
-                begin(out, RESET_CONSUMER, *stream);
+                put_header(out, RESET_CONSUMER, *stream);
                 out.put_varint(consumer.0);
                 out.put_varint(*start_seq);
             }
             Self::Republished { stream, seq } => {
-                begin(out, REPUBLISHED, *stream);
+                put_header(out, REPUBLISHED, *stream);
                 out.put_varint(*seq);
             }
             Self::SetMark { stream, source, seq } => {
-                begin(out, SET_MARK, *stream);
+                put_header(out, SET_MARK, *stream);
                 out.put_varint(source.0);
                 seq.encode(out);
             }
@@ -374,21 +376,21 @@ impl Command {
                 consumer,
                 row,
             } => {
-                begin(out, IMPORT_CONSUMER, *stream);
+                put_header(out, IMPORT_CONSUMER, *stream);
                 out.put_varint(consumer.0);
                 out.put_bytes(row);
             }
-            Self::Mark { stream, marker } => {
-                begin(out, MARK, *stream);
+            Self::TransactionMarker { stream, marker } => {
+                put_header(out, TRANSACTION_MARKER, *stream);
                 marker.encode(out);
             }
             Self::Compact { stream, ranges, note } => {
-                begin(out, COMPACT, *stream);
+                put_header(out, COMPACT, *stream);
                 moving::put_ranges(out, ranges);
                 out.put_bytes(note);
             }
             Self::Moving { stream, number, step } => {
-                begin(out, MOVING, *stream);
+                put_header(out, MOVING, *stream);
                 out.put_varint(*number);
                 step.encode(out);
             }
@@ -461,7 +463,7 @@ impl Command {
                 start_seq: reader.varint()?,
             },
             PROGRESS => Self::Progress(Progress::decode(stream, reader)?),
-            MARK => Self::Mark {
+            TRANSACTION_MARKER => Self::TransactionMarker {
                 stream,
                 marker: Marker::decode(reader)?,
             },
@@ -480,7 +482,7 @@ impl Command {
     }
 }
 
-fn begin(out: &mut Vec<u8>, kind: u8, stream: StreamId) {
+fn put_header(out: &mut Vec<u8>, kind: u8, stream: StreamId) {
     out.put_u8(kind);
     out.put_varint(stream.0);
 }

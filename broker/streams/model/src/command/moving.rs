@@ -5,7 +5,7 @@
 
 use mainstem_record::{Reader, Record, Writer};
 
-use super::{ConsumerId, InvalidCommand, SourceSeq, StreamId, begin, text};
+use super::{ConsumerId, InvalidCommand, SourceSeq, StreamId, put_header, text};
 use crate::config::StreamConfig;
 
 /// Summary of a stream's contents, against which the target verifies its copy.
@@ -25,7 +25,7 @@ pub struct Summary {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Creates the target's copy of the stream, dropping any leftovers of an earlier move.
-    Arrive {
+    Prepare {
         account: Box<str>,
         created_ns: u64,
         /// Sequence of the stream's first message.
@@ -35,9 +35,9 @@ pub enum Step {
     /// Advances the last sequence to `up_to`. Sequences that were not copied count as deleted.
     Skip { up_to: u64 },
     /// Removes messages that the source deleted after they were copied: all below `first_seq`, and the inclusive `ranges`.
-    Gone { first_seq: u64, ranges: Vec<(u64, u64)> },
+    Deleted { first_seq: u64, ranges: Vec<(u64, u64)> },
     /// The deduplication IDs of one time bucket, each with its message's sequence and timestamp.
-    Ids {
+    MsgIds {
         bucket: u64,
         ids: Vec<(Box<[u8]>, u64, u64)>,
     },
@@ -46,7 +46,7 @@ pub enum Step {
     /// A writer's encoded row. Format 2.
     Writer { writer: u64, row: Box<[u8]> },
     /// The encoded row of the stream's transaction state. Format 2.
-    Ledger { row: Box<[u8]> },
+    TransactionState { row: Box<[u8]> },
     /// A forwarding mark. Format 4.
     Mark { source: StreamId, seq: SourceSeq },
     /// A record that waits to be republished. Format 5.
@@ -54,7 +54,7 @@ pub enum Step {
     /// The next firing time and the sequence of each schedule. Format 5.
     Schedules { firings: Vec<(u64, u64)> },
     /// Ends the copy, which then waits for the cutover. Refused unless the copy matches the source's `summary`.
-    Settle { summary: Summary, config: StreamConfig },
+    Verify { summary: Summary, config: StreamConfig },
     /// `Verify` and `CutOver` for a stream from a backup, whose size may be accounted differently here. Format 5.
     Restored { summary: Summary, config: StreamConfig },
     /// Makes the target's copy the live stream.
@@ -67,18 +67,18 @@ pub enum Step {
     Forget,
 }
 
-const ARRIVE: u8 = 1;
+const PREPARE: u8 = 1;
 const SKIP: u8 = 2;
-const GONE: u8 = 3;
-const IDS: u8 = 4;
+const DELETED: u8 = 3;
+const MSG_IDS: u8 = 4;
 const CONSUMER: u8 = 5;
-const SETTLE: u8 = 6;
+const VERIFY: u8 = 6;
 const CUT_OVER: u8 = 7;
 const FREEZE: u8 = 8;
 const THAW: u8 = 9;
 const FORGET: u8 = 10;
 const WRITER: u8 = 11;
-const LEDGER: u8 = 12;
+const TRANSACTION_STATE: u8 = 12;
 const MARK: u8 = 13;
 const OUTBOX: u8 = 50;
 const SCHEDULES: u8 = 60;
@@ -86,8 +86,8 @@ const RESTORED: u8 = 30;
 
 /// A message copied from another group, stored with its original sequence and timestamp. Ignored if already present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TakeIn<'a> {
-    pub number: u64,
+pub struct MovedMessage<'a> {
+    pub move_id: u64,
     /// For a record of several messages, the sequence of the first.
     pub seq: u64,
     /// Nanoseconds since the Unix epoch.
@@ -95,15 +95,15 @@ pub struct TakeIn<'a> {
     pub record: Record<'a>,
 }
 
-impl<'a> TakeIn<'a> {
+impl<'a> MovedMessage<'a> {
     pub fn is_command(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&super::TAKE_IN)
+        bytes.first() == Some(&super::MOVED_MESSAGE)
     }
 
     /// Appends the command.
     pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
-        begin(out, super::TAKE_IN, stream);
-        out.put_varint(self.number);
+        put_header(out, super::MOVED_MESSAGE, stream);
+        out.put_varint(self.move_id);
         out.put_varint(self.seq);
         out.put_varint(self.timestamp_ns);
         self.record.encode(out);
@@ -113,26 +113,26 @@ impl<'a> TakeIn<'a> {
     pub(super) fn decode(body: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
         let mut reader = Reader::new(body);
         let stream = StreamId(reader.varint()?);
-        let taken = Self {
-            number: reader.varint()?,
+        let moved = Self {
+            move_id: reader.varint()?,
             seq: reader.varint()?,
             timestamp_ns: reader.varint()?,
             record: Record::decode(reader.rest())?,
         };
-        Ok((stream, taken))
+        Ok((stream, moved))
     }
 }
 
 impl Step {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Arrive {
+            Self::Prepare {
                 account,
                 created_ns,
                 first_seq,
                 config,
             } => {
-                out.put_u8(ARRIVE);
+                out.put_u8(PREPARE);
                 out.put_bytes(account.as_bytes());
                 out.put_varint(*created_ns);
                 out.put_varint(*first_seq);
@@ -142,13 +142,13 @@ impl Step {
                 out.put_u8(SKIP);
                 out.put_varint(*up_to);
             }
-            Self::Gone { first_seq, ranges } => {
-                out.put_u8(GONE);
+            Self::Deleted { first_seq, ranges } => {
+                out.put_u8(DELETED);
                 out.put_varint(*first_seq);
                 put_ranges(out, ranges);
             }
-            Self::Ids { bucket, ids } => {
-                out.put_u8(IDS);
+            Self::MsgIds { bucket, ids } => {
+                out.put_u8(MSG_IDS);
                 out.put_varint(*bucket);
                 out.put_varint(ids.len() as u64);
                 for (id, seq, timestamp_ns) in ids {
@@ -162,9 +162,9 @@ impl Step {
                 out.put_varint(consumer.0);
                 out.put_bytes(row);
             }
-            Self::Settle { summary, config } | Self::Restored { summary, config } => {
-                out.put_u8(if matches!(self, Self::Settle { .. }) {
-                    SETTLE
+            Self::Verify { summary, config } | Self::Restored { summary, config } => {
+                out.put_u8(if matches!(self, Self::Verify { .. }) {
+                    VERIFY
                 } else {
                     RESTORED
                 });
@@ -176,8 +176,8 @@ impl Step {
                 out.put_u64(*writer);
                 out.put_bytes(row);
             }
-            Self::Ledger { row } => {
-                out.put_u8(LEDGER);
+            Self::TransactionState { row } => {
+                out.put_u8(TRANSACTION_STATE);
                 out.put_bytes(row);
             }
             Self::Mark { source, seq } => {
@@ -203,7 +203,7 @@ impl Step {
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidCommand> {
         Ok(match reader.u8()? {
-            ARRIVE => Self::Arrive {
+            PREPARE => Self::Prepare {
                 account: text(reader)?,
                 created_ns: reader.varint()?,
                 first_seq: reader.varint()?,
@@ -212,11 +212,11 @@ impl Step {
             SKIP => Self::Skip {
                 up_to: reader.varint()?,
             },
-            GONE => Self::Gone {
+            DELETED => Self::Deleted {
                 first_seq: reader.varint()?,
                 ranges: get_ranges(reader)?,
             },
-            IDS => Self::Ids {
+            MSG_IDS => Self::MsgIds {
                 bucket: reader.varint()?,
                 ids: {
                     let count = reader.varint()?;
@@ -228,7 +228,7 @@ impl Step {
                 consumer: ConsumerId(reader.varint()?),
                 row: reader.bytes()?.into(),
             },
-            SETTLE => Self::Settle {
+            VERIFY => Self::Verify {
                 summary: Summary::decode(reader)?,
                 config: StreamConfig::decode(reader)?,
             },
@@ -236,7 +236,7 @@ impl Step {
                 writer: reader.u64()?,
                 row: reader.bytes()?.into(),
             },
-            LEDGER => Self::Ledger {
+            TRANSACTION_STATE => Self::TransactionState {
                 row: reader.bytes()?.into(),
             },
             MARK => Self::Mark {
@@ -333,7 +333,7 @@ mod tests {
         let bytes = || proptest::collection::vec(any::<u8>(), 0..9).prop_map(Vec::into_boxed_slice);
         prop_oneof![
             (".{0,5}", any::<u64>(), any::<u64>()).prop_map(|(account, created_ns, first_seq)| {
-                Step::Arrive {
+                Step::Prepare {
                     account: account.into(),
                     created_ns,
                     first_seq,
@@ -342,12 +342,12 @@ mod tests {
             }),
             any::<u64>().prop_map(|up_to| Step::Skip { up_to }),
             (any::<u64>(), any::<Vec<(u64, u64)>>())
-                .prop_map(|(first_seq, ranges)| Step::Gone { first_seq, ranges }),
+                .prop_map(|(first_seq, ranges)| Step::Deleted { first_seq, ranges }),
             (
                 any::<u64>(),
                 proptest::collection::vec((bytes(), any::<u64>(), any::<u64>()), 0..5)
             )
-                .prop_map(|(bucket, ids)| Step::Ids { bucket, ids }),
+                .prop_map(|(bucket, ids)| Step::MsgIds { bucket, ids }),
             (any::<u64>(), bytes()).prop_map(|(consumer, row)| Step::Consumer {
                 consumer: ConsumerId(consumer),
                 row
@@ -363,7 +363,7 @@ mod tests {
                     num_subjects,
                     last_msg_id,
                 };
-                Step::Settle {
+                Step::Verify {
                     summary,
                     config: config(),
                 }
@@ -377,7 +377,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn steps_are_read_as_they_were_written(stream: u64, number: u64, step in steps()) {
+        fn steps_round_trip(stream: u64, number: u64, step in steps()) {
             let command = Command::Moving { stream: StreamId(stream), number, step };
             let mut bytes = Vec::new();
             command.encode(&mut bytes);
@@ -386,7 +386,7 @@ mod tests {
         }
 
         #[test]
-        fn messages_are_read_as_they_were_written(
+        fn moved_messages_round_trip(
             numbers: [u64; 4], origin: u8, subject: Vec<u8>, headers: Vec<u8>, payload: Vec<u8>,
         ) {
             let [stream, number, seq, timestamp_ns] = numbers;
@@ -397,16 +397,16 @@ mod tests {
                 properties: b"",
                 payload: &payload,
             }));
-            let taken = TakeIn { number, seq, timestamp_ns, record };
+            let moved = MovedMessage { move_id: number, seq, timestamp_ns, record };
             let mut bytes = Vec::new();
-            taken.encode(stream, &mut bytes);
-            prop_assert_eq!(Decoded::decode(&bytes), Ok(Decoded::TakeIn(stream, taken)));
+            moved.encode(stream, &mut bytes);
+            prop_assert_eq!(Decoded::decode(&bytes), Ok(Decoded::MovedMessage(stream, moved)));
             prop_assert_eq!(record_of(&bytes), Ok(Some((stream, record))));
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(mut bytes: Vec<u8>) {
-            for kind in [super::super::MOVING, super::super::TAKE_IN] {
+        fn decoding_arbitrary_bytes_does_not_panic(mut bytes: Vec<u8>) {
+            for kind in [super::super::MOVING, super::super::MOVED_MESSAGE] {
                 bytes.insert(0, kind);
                 let _ = Decoded::decode(&bytes);
                 bytes.remove(0);

@@ -2,7 +2,7 @@
 
 use mainstem_record::{Reader, Writer};
 
-use super::{ConsumerId, InvalidCommand, PROGRESS, StreamId, begin};
+use super::{ConsumerId, InvalidCommand, PROGRESS, StreamId, put_header};
 
 /// The consumer sequence of a delivery, and the stream sequence of its message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,14 +36,14 @@ pub struct Progress {
     pub pending: Vec<Pending>,
     /// Inclusive ranges of stream sequences that were acknowledged, terminated or deleted. A range may span messages that do not
     /// match the consumer's filters and were never delivered.
-    pub done: Vec<(u64, u64)>,
+    pub acked: Vec<(u64, u64)>,
     /// Messages that reached the delivery limit unacknowledged, or could not be found.
-    pub given_up: Vec<u64>,
+    pub abandoned: Vec<u64>,
 }
 
 impl Progress {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        begin(out, PROGRESS, self.stream);
+        put_header(out, PROGRESS, self.stream);
         out.put_varint(self.consumer.0);
         out.put_varint(self.delivered.consumer);
         out.put_varint(self.delivered.stream);
@@ -52,13 +52,13 @@ impl Progress {
         for pending in &self.pending {
             pending.encode(out);
         }
-        out.put_varint(self.done.len() as u64);
-        for (first, last) in &self.done {
+        out.put_varint(self.acked.len() as u64);
+        for (first, last) in &self.acked {
             out.put_varint(*first);
             out.put_varint(last.saturating_sub(*first));
         }
-        out.put_varint(self.given_up.len() as u64);
-        for seq in &self.given_up {
+        out.put_varint(self.abandoned.len() as u64);
+        for seq in &self.abandoned {
             out.put_varint(*seq);
         }
     }
@@ -78,7 +78,7 @@ impl Progress {
                     .map(|_| Pending::decode(reader))
                     .collect::<Result<_, _>>()?
             },
-            done: {
+            acked: {
                 let count = reader.varint()?;
                 (0..count)
                     .map(|_| {
@@ -87,7 +87,7 @@ impl Progress {
                     })
                     .collect::<Result<_, InvalidCommand>>()?
             },
-            given_up: {
+            abandoned: {
                 let count = reader.varint()?;
                 (0..count).map(|_| reader.varint()).collect::<Result<_, _>>()?
             },

@@ -110,7 +110,7 @@ impl<'a> Publish<'a> {
     /// Appends the command.
     #[inline]
     pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
-        super::begin(out, super::PUBLISH, stream);
+        super::put_header(out, super::PUBLISH, stream);
         self.encode_body(out);
     }
 

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use mainstem_record::{Native, Reader, Record, Writer};
 
-use super::{CONDITIONAL_SHARE, Conditions, InvalidCommand, PUBLISH, Publish, SHARE, StreamId, begin};
+use super::{CONDITIONAL_SHARE, Conditions, InvalidCommand, PUBLISH, Publish, SHARE, StreamId, put_header};
 
 /// A reference to the message of an earlier publish in the same entry, with a different subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,9 +29,9 @@ impl<'a> Share<'a> {
     #[inline]
     pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
         if self.conditions.is_empty() {
-            begin(out, SHARE, stream);
+            put_header(out, SHARE, stream);
         } else {
-            begin(out, CONDITIONAL_SHARE, stream);
+            put_header(out, CONDITIONAL_SHARE, stream);
             out.put_bytes(self.conditions);
         }
         out.put_varint(self.distance as u64);
@@ -56,12 +56,12 @@ impl<'a> Share<'a> {
 
     /// Decodes a share; `None` for any other command.
     #[inline]
-    pub fn of(command: &'a [u8]) -> Option<(StreamId, Self)> {
+    pub fn from_command(command: &'a [u8]) -> Option<(StreamId, Self)> {
         is_share(command).then(|| Self::decode(command).ok())?
     }
 
     /// Resolves the share at position `ordinal` into a full publish. `command` looks up a command by position.
-    pub fn publish(
+    pub fn resolve(
         &self,
         ordinal: usize,
         command: impl FnOnce(usize) -> Option<&'a [u8]>,
@@ -89,19 +89,22 @@ impl<'a> Share<'a> {
 /// is missing.
 pub fn unshared<'a>(ordinal: usize, command: impl Fn(usize) -> Option<&'a [u8]>) -> Option<Cow<'a, [u8]>> {
     let own = command(ordinal)?;
-    let Some((stream, share)) = Share::of(own) else {
+    let Some((stream, share)) = Share::from_command(own) else {
         return Some(own.into());
     };
-    let mut whole = Vec::new();
-    share.publish(ordinal, command).ok()?.encode(stream, &mut whole);
-    Some(whole.into())
+    let mut expanded = Vec::new();
+    share
+        .resolve(ordinal, command)
+        .ok()?
+        .encode(stream, &mut expanded);
+    Some(expanded.into())
 }
 
 /// Returns command `ordinal` of the concatenated `commands`, whose end offsets are `ends`.
 #[inline]
 pub fn nth<'a>(commands: &'a [u8], ends: &[u32], ordinal: usize) -> Option<&'a [u8]> {
     let end = *ends.get(ordinal)?;
-    let start = ordinal.checked_sub(1).map_or(0, |before| ends[before]);
+    let start = ordinal.checked_sub(1).map_or(0, |previous| ends[previous]);
     commands.get(start as usize..end as usize)
 }
 
@@ -115,11 +118,11 @@ pub fn select<'a>(
     // Old and new position of the last message that was written in full.
     let mut written = None;
     for ordinal in ordinals {
-        let share = command(ordinal).and_then(Share::of);
+        let share = command(ordinal).and_then(Share::from_command);
         let first = ordinal.saturating_sub(share.map_or(0, |(_, share)| share.distance));
         match (share, written) {
-            (Some((stream, share)), Some((before, now))) if before == first => {
-                let distance = ends.len() - now;
+            (Some((stream, share)), Some((previous, new_position))) if previous == first => {
+                let distance = ends.len() - new_position;
                 Share { distance, ..share }.encode(stream, &mut commands);
             }
             _ => {
@@ -140,31 +143,31 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_selection_says_what_its_commands_said(steps: Vec<(bool, bool, Option<u64>)>) {
+        fn selected_commands_resolve_to_the_same_publishes(steps: Vec<(bool, bool, Option<u64>)>) {
             let (mut commands, mut ends, mut wanted, mut first) = (Vec::new(), Vec::new(), Vec::new(), 0);
             for (ordinal, (shares, is_wanted, seq)) in steps.into_iter().enumerate() {
                 first = if shares { first } else { ordinal };
                 let (stream, subject, payload) = (StreamId(ordinal as u64), &[ordinal as u8], &[first as u8; 9]);
                 let record = Record::Native(Native { subject, payload, ..Native::default() });
-                let mut whole = Vec::new();
+                let mut expanded = Vec::new();
                 let at = |seq| crate::command::SourceSeq { seq, stored_ns: !seq };
                 let link = seq.map(|seq| crate::command::Link { source: stream, previous: at(seq / 2), seq: at(seq) });
                 let (conditions, mut encoded) = (Conditions { link, ..Conditions::default() }, Vec::new());
                 if link.is_some() {
                     conditions.encode(&mut encoded);
                 }
-                Publish { conditions, record }.encode(stream, &mut whole);
+                Publish { conditions, record }.encode(stream, &mut expanded);
                 match ordinal - first {
-                    0 => commands.extend_from_slice(&whole),
+                    0 => commands.extend_from_slice(&expanded),
                     distance => Share { distance, subject, conditions: &encoded }.encode(stream, &mut commands),
                 }
                 ends.push(commands.len() as u32);
-                wanted.extend(is_wanted.then_some((ordinal, whole)));
+                wanted.extend(is_wanted.then_some((ordinal, expanded)));
             }
             let (some, ends) = select(wanted.iter().map(|(ordinal, _)| *ordinal), |at| nth(&commands, &ends, at));
             prop_assert!(some.len() <= commands.len());
-            for (ordinal, (_, whole)) in wanted.iter().enumerate() {
-                prop_assert_eq!(unshared(ordinal, |at| nth(&some, &ends, at)), Some(whole.into()));
+            for (ordinal, (_, expanded)) in wanted.iter().enumerate() {
+                prop_assert_eq!(unshared(ordinal, |at| nth(&some, &ends, at)), Some(expanded.into()));
             }
         }
     }

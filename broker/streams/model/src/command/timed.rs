@@ -2,7 +2,7 @@
 
 use mainstem_record::{Reader, Record, Writer};
 
-use super::{InvalidCommand, Storable, StreamId, TIMED, begin};
+use super::{InvalidCommand, Storable, StreamId, TIMED, put_header};
 
 /// Acts on the message `seq`. Proposing it again has no further effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Storable for Timed<'_> {
 
 impl<'a> Timed<'a> {
     pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
-        begin(out, TIMED, stream);
+        put_header(out, TIMED, stream);
         out.put_varint(self.seq);
         match self.action {
             TimedAction::Expire => out.put_u8(0),

@@ -2,7 +2,7 @@
 
 use mainstem_record::{Reader, Writer as _};
 
-use super::{InvalidCommand, Publish, Storable, StreamId, begin};
+use super::{InvalidCommand, Publish, Storable, StreamId, put_header};
 use crate::config::SubjectTransform;
 
 /// A producer's identity. A higher epoch fences all lower ones.
@@ -26,7 +26,7 @@ pub struct Numbering {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Write<'a> {
     /// Producer timestamp of the record's newest message, in milliseconds since the Unix epoch.
-    pub made_ms: i64,
+    pub produced_ms: i64,
     pub numbering: Option<Numbering>,
     /// Present from format 5 on; 0 if the epoch is unknown.
     pub leader_epoch: Option<u32>,
@@ -81,8 +81,8 @@ impl Storable for Write<'_> {
     }
 
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>) {
-        begin(out, super::WRITE, stream);
-        out.put_signed(self.made_ms);
+        put_header(out, super::WRITE, stream);
+        out.put_signed(self.produced_ms);
         if let Some(epoch) = self.leader_epoch {
             out.put_u8(LEADER_EPOCH);
             out.put_u32(epoch);
@@ -108,7 +108,7 @@ impl<'a> Write<'a> {
     pub(super) fn decode(body: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
         let mut reader = Reader::new(body);
         let stream = StreamId(reader.varint()?);
-        let made_ms = reader.signed()?;
+        let produced_ms = reader.signed()?;
         let (leader_epoch, kind) = match reader.u8()? {
             LEADER_EPOCH => (Some(reader.u32()?), reader.u8()?),
             kind => (None, kind),
@@ -126,7 +126,7 @@ impl<'a> Write<'a> {
         Ok((
             stream,
             Self {
-                made_ms,
+                produced_ms,
                 numbering,
                 leader_epoch,
                 publish,
@@ -164,11 +164,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trip(made_ms: i64, id: u64, epoch: u16, numbered: Option<(u32, bool)>, number: u64, data: Vec<u8>) {
+        fn round_trip(produced_ms: i64, id: u64, epoch: u16, numbered: Option<(u32, bool)>, number: u64, data: Vec<u8>) {
             let (stream, writer) = (StreamId(number), Writer { id, epoch });
             let write = Write {
-                leader_epoch: u32::try_from(made_ms >> 32).ok(),
-                made_ms,
+                leader_epoch: u32::try_from(produced_ms >> 32).ok(),
+                produced_ms,
                 numbering: numbered.map(|(first, is_transactional)| Numbering { writer, first, is_transactional }),
                 publish: Publish {
                     conditions: Conditions { msg_id: &data, ..Conditions::default() },
@@ -179,7 +179,7 @@ mod tests {
             write.encode_for(stream, &mut bytes);
             prop_assert_eq!(Decoded::decode(&bytes), Ok(Decoded::Write(stream, Box::new(write))));
             prop_assert_eq!(published_to(&bytes), Some(stream));
-            let mark = |kind| Command::Mark { stream, marker: Marker { writer, number, kind } };
+            let mark = |kind| Command::TransactionMarker { stream, marker: Marker { writer, number, kind } };
             let compact = Command::Compact { stream, ranges: vec![(id, number)], note: data.clone().into() };
             for command in [mark(MarkerKind::Begin), mark(MarkerKind::Commit), mark(MarkerKind::Abort), compact] {
                 let mut bytes = Vec::new();

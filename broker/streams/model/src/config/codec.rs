@@ -11,7 +11,7 @@ use super::{
 const VERSION: u8 = 2;
 
 /// Version 3 added a stream's placement. It is written only for streams that have one.
-const PLACED_VERSION: u8 = 3;
+const PLACEMENT_VERSION: u8 = 3;
 
 /// Version 4 added the settings of format 5. It is written only for streams and consumers that use one.
 const FEATURES_VERSION: u8 = 4;
@@ -83,7 +83,7 @@ fn metadata(reader: &mut Reader<'_>) -> Read<Metadata> {
 }
 
 /// An enum that is encoded as one byte.
-trait Choice: Copy + PartialEq + 'static {
+trait ByteEnum: Copy + PartialEq + 'static {
     /// All variants. A variant's index here is its encoding.
     const ALL: &'static [Self];
 
@@ -104,22 +104,22 @@ trait Choice: Copy + PartialEq + 'static {
     }
 }
 
-impl Choice for Retention {
+impl ByteEnum for Retention {
     const ALL: &'static [Self] = &[Self::Limits, Self::Interest, Self::WorkQueue];
 }
-impl Choice for Storage {
+impl ByteEnum for Storage {
     const ALL: &'static [Self] = &[Self::File, Self::Memory];
 }
-impl Choice for Discard {
+impl ByteEnum for Discard {
     const ALL: &'static [Self] = &[Self::Old, Self::New];
 }
-impl Choice for PersistMode {
+impl ByteEnum for PersistMode {
     const ALL: &'static [Self] = &[Self::Default, Self::Async];
 }
-impl Choice for Compression {
+impl ByteEnum for Compression {
     const ALL: &'static [Self] = &[Self::None, Self::S2];
 }
-impl Choice for DeliverPolicy {
+impl ByteEnum for DeliverPolicy {
     const ALL: &'static [Self] = &[
         Self::All,
         Self::Last,
@@ -129,14 +129,14 @@ impl Choice for DeliverPolicy {
         Self::LastPerSubject,
     ];
 }
-impl Choice for AckPolicy {
+impl ByteEnum for AckPolicy {
     const ALL: &'static [Self] = &[Self::None, Self::All, Self::Explicit, Self::FlowControl];
 }
 
-impl Choice for PriorityPolicy {
+impl ByteEnum for PriorityPolicy {
     const ALL: &'static [Self] = &[Self::None, Self::Overflow, Self::PinnedClient, Self::Prioritized];
 }
-impl Choice for ReplayPolicy {
+impl ByteEnum for ReplayPolicy {
     const ALL: &'static [Self] = &[Self::Instant, Self::Original];
 }
 
@@ -146,7 +146,7 @@ impl StreamConfig {
         let has_features = self.needs_format_5();
         out.put_u8(match self.placement {
             _ if has_features => FEATURES_VERSION,
-            Some(_) => PLACED_VERSION,
+            Some(_) => PLACEMENT_VERSION,
             None => VERSION,
         });
         out.put_bytes(self.name.as_bytes());
@@ -204,16 +204,16 @@ impl StreamConfig {
             name: text(reader)?,
             description: text(reader)?,
             subjects: list(reader, text)?,
-            retention: Choice::get(reader)?,
+            retention: ByteEnum::get(reader)?,
             max_consumers: reader.signed()?,
             max_msgs: reader.signed()?,
             max_bytes: reader.signed()?,
             max_age_ns: reader.signed()?,
             max_msgs_per_subject: reader.signed()?,
             max_msg_size: narrow(reader.signed()?)?,
-            discard: Choice::get(reader)?,
+            discard: ByteEnum::get(reader)?,
             discard_new_per_subject: flag(reader)?,
-            storage: Choice::get(reader)?,
+            storage: ByteEnum::get(reader)?,
             num_replicas: narrow(reader.signed()?)?,
             no_ack: flag(reader)?,
             duplicate_window_ns: reader.signed()?,
@@ -228,13 +228,13 @@ impl StreamConfig {
                 inactive_threshold_ns: reader.signed()?,
                 max_ack_pending: reader.signed()?,
             },
-            persist_mode: Choice::get(reader)?,
+            persist_mode: ByteEnum::get(reader)?,
             metadata: metadata(reader)?,
             compression: match version {
                 1 => Compression::None,
-                _ => Choice::get(reader)?,
+                _ => ByteEnum::get(reader)?,
             },
-            placement: match version == PLACED_VERSION || (version == FEATURES_VERSION && flag(reader)?) {
+            placement: match version == PLACEMENT_VERSION || (version == FEATURES_VERSION && flag(reader)?) {
                 true => Some(StreamPlacement {
                     cluster: text(reader)?,
                     tags: list(reader, text)?,
@@ -306,19 +306,19 @@ impl ConsumerConfig {
             durable: text(reader)?,
             name: text(reader)?,
             description: text(reader)?,
-            deliver_policy: Choice::get(reader)?,
+            deliver_policy: ByteEnum::get(reader)?,
             opt_start_seq: reader.varint()?,
             opt_start_time_ns: {
                 let is_set = flag(reader)?;
                 Some(reader.signed()?).filter(|_| is_set)
             },
-            ack_policy: Choice::get(reader)?,
+            ack_policy: ByteEnum::get(reader)?,
             ack_wait_ns: reader.signed()?,
             max_deliver: reader.signed()?,
             backoff_ns: list(reader, |reader| Ok(reader.signed()?))?,
             filter_subject: text(reader)?,
             filter_subjects: list(reader, text)?,
-            replay_policy: Choice::get(reader)?,
+            replay_policy: ByteEnum::get(reader)?,
             rate_limit_bits_per_s: reader.varint()?,
             sample_freq: text(reader)?,
             max_waiting: reader.signed()?,
@@ -344,7 +344,7 @@ impl ConsumerConfig {
         Ok(Self {
             pause_until_ns: reader.varint()?,
             priority_groups: list(reader, text)?,
-            priority_policy: Choice::get(reader)?,
+            priority_policy: ByteEnum::get(reader)?,
             priority_timeout_ns: reader.signed()?,
             direct: flag(reader)?,
             sourcing: flag(reader)?,
@@ -358,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_placement_is_read_as_it_was_written() {
+    fn placement_round_trips() {
         for tags in [vec![], vec!["az:1".into(), "ssd".into()]] {
             let stream = StreamConfig {
                 name: "S".into(),
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_is_read_without_what_came_later() {
+    fn version_1_decodes_with_defaults_for_later_fields() {
         let stream = StreamConfig {
             name: "S".into(),
             ..StreamConfig::default()
@@ -384,16 +384,16 @@ mod tests {
             name: "c".into(),
             ..ConsumerConfig::default()
         };
-        let (mut of_stream, mut of_consumer) = (Vec::new(), Vec::new());
-        stream.encode(&mut of_stream);
-        consumer.encode(&mut of_consumer);
-        for bytes in [&mut of_stream, &mut of_consumer] {
+        let (mut stream_bytes, mut consumer_bytes) = (Vec::new(), Vec::new());
+        stream.encode(&mut stream_bytes);
+        consumer.encode(&mut consumer_bytes);
+        for bytes in [&mut stream_bytes, &mut consumer_bytes] {
             bytes[0] = 1;
             bytes.pop();
         }
-        assert_eq!(StreamConfig::decode(&mut Reader::new(&of_stream)), Ok(stream));
+        assert_eq!(StreamConfig::decode(&mut Reader::new(&stream_bytes)), Ok(stream));
         assert_eq!(
-            ConsumerConfig::decode(&mut Reader::new(&of_consumer)),
+            ConsumerConfig::decode(&mut Reader::new(&consumer_bytes)),
             Ok(consumer)
         );
     }

@@ -13,8 +13,8 @@ const EPHEMERAL_INACTIVE_THRESHOLD_NS: i64 = 5_000_000_000;
 const DEFAULT_ACK_WAIT_NS: i64 = Duration::from_secs(30).as_nanos() as i64;
 const DEFAULT_MAX_ACK_PENDING: i64 = 1000;
 const DEFAULT_MAX_WAITING: i64 = 512;
-const SHORTEST_HEARTBEAT_NS: i64 = Duration::from_millis(100).as_nanos() as i64;
-const SHORTEST_EXPIRES_NS: i64 = Duration::from_millis(1).as_nanos() as i64;
+const MIN_HEARTBEAT_NS: i64 = Duration::from_millis(100).as_nanos() as i64;
+const MIN_EXPIRES_NS: i64 = Duration::from_millis(1).as_nanos() as i64;
 
 /// Node and account limits for consumers. Zero or negative means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl ConsumerConfig {
         self.check_direct()?;
         self.check_filters()?;
         self.check_start()?;
-        self.check_rest()?;
+        self.check_misc()?;
         self.check_priority()
     }
 
@@ -58,7 +58,7 @@ impl ConsumerConfig {
             (&mut self.max_ack_pending, "max_ack_pending must be set to -1"),
         ];
         for (value, reason) in unlimited {
-            at_least(value, -1, reason, pedantic)?;
+            clamp_to_min(value, -1, reason, pedantic)?;
         }
         if self.max_deliver == 0 {
             self.max_deliver = -1;
@@ -79,7 +79,7 @@ impl ConsumerConfig {
             ),
         ];
         for (value, reason) in zero {
-            at_least(value, 0, reason, pedantic)?;
+            clamp_to_min(value, 0, reason, pedantic)?;
         }
         Ok(())
     }
@@ -213,7 +213,7 @@ impl ConsumerConfig {
         if self.max_ack_pending > 0 && self.ack_policy == AckPolicy::None {
             return Err(Error::ConsumerMaxAckPendingNeedsAcks);
         }
-        if self.idle_heartbeat_ns > 0 && self.idle_heartbeat_ns < SHORTEST_HEARTBEAT_NS {
+        if self.idle_heartbeat_ns > 0 && self.idle_heartbeat_ns < MIN_HEARTBEAT_NS {
             return Err(Error::ConsumerSmallHeartbeat);
         }
         Ok(())
@@ -232,7 +232,7 @@ impl ConsumerConfig {
         if self.flow_control {
             return Err(Error::ConsumerFlowControlRequiresPush);
         }
-        if self.max_expires_ns != 0 && self.max_expires_ns < SHORTEST_EXPIRES_NS {
+        if self.max_expires_ns != 0 && self.max_expires_ns < MIN_EXPIRES_NS {
             return Err(Error::ConsumerMaxExpiresTooSmall);
         }
         let limit = limits.max_request_batch;
@@ -269,8 +269,8 @@ impl ConsumerConfig {
             return Err(Error::ConsumerEmptyFilter);
         }
         if self.filter_subjects.len() > MAX_FILTERS {
-            let why = format!("too many filter subjects, maximum allowed is {MAX_FILTERS}");
-            return Err(Error::ConsumerCreate(why.into()));
+            let reason = format!("too many filter subjects, maximum allowed is {MAX_FILTERS}");
+            return Err(Error::ConsumerCreate(reason.into()));
         }
         for (at, filter) in self.filters().enumerate() {
             if !matching::is_valid_filter(filter.as_bytes()) {
@@ -298,17 +298,17 @@ impl ConsumerConfig {
         let by_seq = self.deliver_policy == DeliverPolicy::ByStartSequence;
         let by_time = self.deliver_policy == DeliverPolicy::ByStartTime;
         let seq_name = if by_time { "start sequence" } else { "sequence" };
-        let also_set = |what: &str| {
+        let also_set = |option: &str| {
             Err(Error::ConsumerInvalidPolicy(
                 format!(
-                    "consumer delivery policy is deliver {policy}, but optional start {what} is also set"
+                    "consumer delivery policy is deliver {policy}, but optional start {option} is also set"
                 )
                 .into(),
             ))
         };
-        let not_set = |what: &str| {
+        let not_set = |option: &str| {
             Err(Error::ConsumerInvalidPolicy(
-                format!("consumer delivery policy is deliver {policy}, but optional {what} is not set")
+                format!("consumer delivery policy is deliver {policy}, but optional {option} is not set")
                     .into(),
             ))
         };
@@ -330,7 +330,7 @@ impl ConsumerConfig {
         Ok(())
     }
 
-    fn check_rest(&self) -> Result<(), Error> {
+    fn check_misc(&self) -> Result<(), Error> {
         let sampling = self.sample_freq.strip_suffix('%').unwrap_or(&self.sample_freq);
         if !self.sample_freq.is_empty() && sampling.parse::<u32>().is_err() {
             return Err(Error::ConsumerInvalidSampling(
@@ -352,12 +352,12 @@ impl ConsumerConfig {
     }
 }
 
-fn at_least(value: &mut i64, least: i64, reason: &'static str, pedantic: bool) -> Result<(), Error> {
-    if *value < least {
+fn clamp_to_min(value: &mut i64, min: i64, reason: &'static str, pedantic: bool) -> Result<(), Error> {
+    if *value < min {
         if pedantic {
             return Err(Error::Pedantic(reason.into()));
         }
-        *value = least;
+        *value = min;
     }
     Ok(())
 }

@@ -23,8 +23,13 @@ impl ConsumerConfig {
         if self.ack_policy != AckPolicy::FlowControl {
             return Ok(());
         }
-        let needs =
-            |holds, code, what| require(holds, code, &format!("flow control ack policy requires {what}"));
+        let needs = |holds, code, requirement| {
+            require(
+                holds,
+                code,
+                &format!("flow control ack policy requires {requirement}"),
+            )
+        };
         needs(self.is_push(), 10218, "a push based consumer")?;
         needs(self.flow_control, 10219, "flow control")?;
         if self.idle_heartbeat_ns != FLOW_CONTROL_HEARTBEAT_NS {

@@ -11,12 +11,12 @@ use crate::error::Error;
 use crate::matching;
 
 const DEFAULT_DUPLICATE_WINDOW_NS: i64 = Duration::from_secs(120).as_nanos() as i64;
-const SHORTEST_NS: i64 = Duration::from_millis(100).as_nanos() as i64;
+const MIN_DURATION_NS: i64 = Duration::from_millis(100).as_nanos() as i64;
 const MIN_MARKER_TTL_NS: i64 = Duration::from_secs(1).as_nanos() as i64;
 const MAX_REPLICAS: i32 = 5;
 
 /// See [`CAPTURES_KEY`].
-const NOTHING: &str = "nothing";
+const CAPTURES_NOTHING: &str = "nothing";
 
 /// Node and account limits for streams; 0: no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,20 +102,20 @@ impl StreamConfig {
     }
 
     fn fill_limits(&mut self, pedantic: bool) -> Result<(), Error> {
-        no_limit(&mut self.max_msgs, "max_msgs must be set to -1", pedantic)?;
-        no_limit(
+        normalize_limit(&mut self.max_msgs, "max_msgs must be set to -1", pedantic)?;
+        normalize_limit(
             &mut self.max_msgs_per_subject,
             "max_msgs_per_subject must be set to -1",
             pedantic,
         )?;
-        no_limit(&mut self.max_bytes, "max_bytes must be set to -1", pedantic)?;
+        normalize_limit(&mut self.max_bytes, "max_bytes must be set to -1", pedantic)?;
         let mut max_msg_size = i64::from(self.max_msg_size);
-        no_limit(&mut max_msg_size, "max_msg_size must be set to -1", pedantic)?;
+        normalize_limit(&mut max_msg_size, "max_msg_size must be set to -1", pedantic)?;
         self.max_msg_size = self.max_msg_size.max(-1);
         if max_msg_size == -1 {
             self.max_msg_size = -1;
         }
-        no_limit(
+        normalize_limit(
             &mut self.max_consumers,
             "max_consumers must be set to -1",
             pedantic,
@@ -126,7 +126,7 @@ impl StreamConfig {
         if self.max_age_ns < 0 {
             return invalid("max age can not be negative");
         }
-        if self.max_age_ns != 0 && self.max_age_ns < SHORTEST_NS {
+        if self.max_age_ns != 0 && self.max_age_ns < MIN_DURATION_NS {
             return invalid("max age needs to be >= 100ms");
         }
         let limit_ns = limits.max_duplicate_window_ns;
@@ -146,7 +146,7 @@ impl StreamConfig {
                 Duration::from_nanos(limit_ns.unsigned_abs())
             ));
         }
-        if window_ns != 0 && window_ns < SHORTEST_NS {
+        if window_ns != 0 && window_ns < MIN_DURATION_NS {
             return invalid("duplicates window needs to be >= 100ms");
         }
         Ok(())
@@ -260,7 +260,7 @@ impl StreamConfig {
         let captures = self
             .metadata
             .get(CAPTURES_KEY)
-            .is_none_or(|what| &**what != NOTHING);
+            .is_none_or(|value| &**value != CAPTURES_NOTHING);
         // Messages on a stream's own subjects would bypass the topic's validation.
         let is_validation =
             |key: &str| key.starts_with("kafka.confluent.") && key.ends_with(".schema.validation");
@@ -314,7 +314,7 @@ impl StreamConfig {
 }
 
 /// Normalizes 0 and values below -1 to -1, which means unlimited.
-fn no_limit(value: &mut i64, reason: &'static str, pedantic: bool) -> Result<(), Error> {
+fn normalize_limit(value: &mut i64, reason: &'static str, pedantic: bool) -> Result<(), Error> {
     if pedantic && *value < -1 {
         return pedantic_error(reason);
     }
@@ -392,7 +392,7 @@ mod tests {
             ..StreamConfig::default()
         };
         let mut silent = config.clone();
-        silent.metadata = [(CAPTURES_KEY.into(), NOTHING.into())].into();
+        silent.metadata = [(CAPTURES_KEY.into(), CAPTURES_NOTHING.into())].into();
         for (config, captured) in [(&mut config, 1), (&mut silent, 0)] {
             assert_eq!(config.validate(&StreamLimits::default(), false), Ok(()));
             assert_eq!(config.subjects.len(), captured);
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn subjects_have_a_bound() {
+    fn subject_count_is_limited() {
         let mut config = StreamConfig {
             name: "S".into(),
             subjects: (0..=MAX_SUBJECTS)

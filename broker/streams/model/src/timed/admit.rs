@@ -114,7 +114,7 @@ fn first_firing(
     block: &[u8],
     now_ns: u64,
 ) -> Result<Option<u64>, Error> {
-    let pattern = match Pattern::of(block).transpose() {
+    let pattern = match Pattern::from_headers(block).transpose() {
         None => return Ok(None),
         Some(_) if !config.allow_msg_schedules => return Err(schedules_disabled()),
         Some(pattern) => pattern?,

@@ -7,7 +7,7 @@ mod cron;
 mod generated;
 mod pattern;
 
-use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_record::{Reader, Writer as _, headers};
 
 pub use self::admit::{Prepared, prepare};
@@ -120,7 +120,7 @@ pub fn imported_properties(config: &StreamConfig, block: &[u8], now_ns: u64) -> 
         return Vec::new();
     }
     // The leader reports and retries a schedule whose time zone is missing.
-    let due_ns = Pattern::of(block)
+    let due_ns = Pattern::from_headers(block)
         .ok()
         .flatten()
         .and_then(|pattern| pattern.after(now_ns))
@@ -162,7 +162,7 @@ pub fn permits(principal: &Principal, block: &[u8]) -> bool {
 fn may_read(principal: &Principal, subject: &[u8]) -> bool {
     principal.may_read_stored(subject)
         && (principal.may_receive(subject)
-            || principal.may_publish_all(b"$JS.API.STREAM.MSG.GET.*", Reach::All))
+            || principal.may_publish_all(b"$JS.API.STREAM.MSG.GET.*", WildcardScope::All))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub fn invalid_pattern() -> Error {
 
 impl Pattern {
     /// Parses the schedule in a header block. Returns `None` if there is none.
-    pub fn of(block: &[u8]) -> Result<Option<Self>, Error> {
+    pub fn from_headers(block: &[u8]) -> Result<Option<Self>, Error> {
         let zone = headers::lines(block).find(|(name, _)| *name == TIME_ZONE.as_bytes());
         let zone = zone
             .map(|(_, name)| {

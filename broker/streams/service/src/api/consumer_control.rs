@@ -1,14 +1,14 @@
 //! Pausing, resetting and unpinning consumers, on the stream's leader.
 
-use super::inquiries::ask;
+use super::consumer_queries::query_engine;
 use crate::command::{Command, StreamId};
 use crate::config::{ConsumerConfig, DeliverPolicy, MAX_SEQ, check_group_name};
-use crate::engine::Key;
+use crate::delivery::ConsumerKey;
 use crate::error::Error;
+use crate::events::ConsumerEvent;
 use crate::handle::ConsumerRef;
-use crate::metadata::reconcile::done;
-use crate::outlet::ConsumerEvent;
-use crate::replicas::lane::Lane;
+use crate::metadata::reconcile::into_result;
+use crate::replica_manager::replica::Replica;
 use crate::types::ConsumerInfo;
 use crate::{Streams, from_storage};
 
@@ -25,11 +25,11 @@ impl Streams {
         until_ns: u64,
         annotate: Annotate,
     ) -> Result<(), Error> {
-        let _turn = self.turns.of(account, stream).await;
-        let (placed, lane) = self.locate_arrived(account, stream).await?;
-        self.confirm(&lane).await?;
+        let _guard = self.stream_locks.lock(account, stream).await;
+        let (record, replica) = self.locate_arrived(account, stream).await?;
+        self.replica_barrier(&replica).await?;
         let (consumer, before) = self
-            .existing(&lane, placed.id, name)
+            .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
         if before.pause_until_ns == until_ns {
             return Ok(());
@@ -41,8 +41,8 @@ impl Streams {
             ..(*before).clone()
         };
         annotate(&mut config);
-        let stream = placed.id;
-        done(
+        let stream = record.id;
+        into_result(
             self.command(
                 stream,
                 &Command::UpdateConsumer {
@@ -54,7 +54,7 @@ impl Streams {
             .await?,
         )?;
         // No delivery may follow the response. If leadership has moved, the new leader starts with the new configuration.
-        let _ = ask(&lane, move |engine| engine.reconfigure((stream, consumer))).await;
+        let _ = query_engine(&replica, move |engine| engine.reconfigure((stream, consumer))).await;
         self.announce_pause(stream, name, until_ns);
         Ok(())
     }
@@ -65,7 +65,7 @@ impl Streams {
                 is_paused: until_ns > self.clock.wall_ns(),
                 until_ns,
             };
-            event.announce(&*self.outlet, &ConsumerRef::new(stream, name.into()));
+            event.announce(&*self.events, &ConsumerRef::new(stream, name.into()));
         }
     }
 
@@ -78,33 +78,33 @@ impl Streams {
         name: &str,
         seq: Option<u64>,
     ) -> Result<(u64, ConsumerInfo), Error> {
-        let _turn = self.turns.of(account, stream).await;
-        let (placed, lane) = self.locate_arrived(account, stream).await?;
+        let _guard = self.stream_locks.lock(account, stream).await;
+        let (record, replica) = self.locate_arrived(account, stream).await?;
         let (id, config) = self
-            .existing(&lane, placed.id, name)
+            .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
         config.check_unmanaged()?;
         if let Some(seq) = seq {
-            check_reset(&lane, placed.id, &config, seq).await?;
+            check_reset(&replica, record.id, &config, seq).await?;
         }
-        self.reset_at(&lane, (placed.id, id), seq).await
+        self.reset_at(&replica, (record.id, id), seq).await
     }
 
     pub(super) async fn reset_at(
         &self,
-        lane: &Lane,
-        key: Key,
+        replica: &Replica,
+        key: ConsumerKey,
         seq: Option<u64>,
     ) -> Result<(u64, ConsumerInfo), Error> {
         self.require_consumer_features().await?;
-        let (start_seq, info) = ask(lane, move |engine| engine.reset(key, seq))
+        let (start_seq, info) = query_engine(replica, move |engine| engine.reset(key, seq))
             .await?
             .ok_or(Error::NotAvailable)?;
         // An automatic retry could rewind the consumer a second time.
         let info = info
             .await
             .map_err(|_| Error::api(503, 10204, "reset was interrupted and may have taken effect"))?;
-        Ok((start_seq, self.placed_info(lane, info)?))
+        Ok((start_seq, self.with_cluster_info(replica, info)?))
     }
 
     /// Ends the pin, so that the next delivery pins a waiting client.
@@ -117,9 +117,9 @@ impl Streams {
         group: String,
     ) -> Result<(), Error> {
         check_group_name(&group)?;
-        let (placed, lane) = self.locate_arrived(account, stream).await?;
+        let (record, replica) = self.locate_arrived(account, stream).await?;
         let (id, config) = self
-            .existing(&lane, placed.id, name)
+            .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
         if !config.priority_groups.iter().any(|known| **known == *group) {
             return Err(Error::api(
@@ -128,13 +128,13 @@ impl Streams {
                 "Provided priority group does not exist for this consumer",
             ));
         }
-        let key = (placed.id, id);
-        ask(&lane, move |engine| engine.unpin(key, group)).await
+        let key = (record.id, id);
+        query_engine(&replica, move |engine| engine.unpin(key, group)).await
     }
 
     pub(super) async fn require_consumer_features(&self) -> Result<(), Error> {
         let reason = "this consumer feature needs data format 5: upgrade all nodes first";
-        self.level_5()
+        self.require_format_5()
             .await?
             .map(drop)
             .ok_or_else(|| Error::ConsumerCreate(reason.into()))
@@ -142,15 +142,20 @@ impl Streams {
 }
 
 /// A reset must not reach messages that the deliver policy excludes.
-async fn check_reset(lane: &Lane, stream: StreamId, config: &ConsumerConfig, seq: u64) -> Result<(), Error> {
+async fn check_reset(
+    replica: &Replica,
+    stream: StreamId,
+    config: &ConsumerConfig,
+    seq: u64,
+) -> Result<(), Error> {
     let refusal = match config.deliver_policy {
         _ if seq > MAX_SEQ => Some("sequence is too large"),
         DeliverPolicy::All => None,
         DeliverPolicy::ByStartSequence => (seq < config.opt_start_seq).then_some("below start seq"),
         DeliverPolicy::ByStartTime => {
             let start_ns = config.opt_start_time_ns.unwrap_or(0).max(0).unsigned_abs();
-            let first = lane
-                .look(|view| view.seq_at_time(stream, start_ns).map_err(from_storage))
+            let first = replica
+                .lookup(|view| view.seq_at_time(stream, start_ns).map_err(from_storage))
                 .await?;
             (seq < first).then_some("below start time")
         }

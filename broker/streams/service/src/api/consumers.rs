@@ -5,22 +5,22 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
-use super::inquiries::{ask, ask_for};
+use super::consumer_queries::{query_deferred, query_engine};
 use crate::command::{Command, ConsumerId, StreamId};
 use crate::config::{ConsumerConfig, ConsumerLimits, DeliverPolicy, StreamConfig};
-use crate::engine::Engine;
+use crate::delivery::ConsumerEngine;
 use crate::error::Error;
+use crate::events::Advisory;
 use crate::machine::View;
 use crate::matching::Filters;
-use crate::meta::Placed;
-use crate::metadata::reconcile::done;
-use crate::outlet::Advisory;
-use crate::replicas::lane::Lane;
+use crate::meta::StreamRecord;
+use crate::metadata::reconcile::into_result;
+use crate::replica_manager::replica::Replica;
 use crate::types::{Action, ConsumerInfo};
 use crate::{Streams, from_storage};
 
 /// Length of a generated consumer name.
-const NAME_LETTERS: usize = 8;
+const GENERATED_NAME_LEN: usize = 8;
 
 impl Streams {
     /// Creates a consumer, or updates the existing one of that name.
@@ -33,11 +33,11 @@ impl Streams {
         action: Action,
         pedantic: bool,
     ) -> Result<ConsumerInfo, Error> {
-        let _turn = self.turns.of(account, stream).await;
-        let (placed, lane) = self.locate_arrived(account, stream).await?;
+        let _guard = self.stream_locks.lock(account, stream).await;
+        let (record, replica) = self.locate_arrived(account, stream).await?;
         let mut config = config;
-        let is_as_before = self.is_comparable(&config, &placed.config);
-        config.validate(&placed.config, &self.consumer_limits(account), pedantic)?;
+        let can_match = self.can_match_existing(&config, &record.config);
+        config.validate(&record.config, &self.consumer_limits(account), pedantic)?;
         if config.needs_format_5() {
             self.require_consumer_features().await?;
         }
@@ -46,90 +46,91 @@ impl Streams {
         }
         let is_named = !config.name.is_empty();
         let existing = match is_named {
-            true => self.existing(&lane, placed.id, &config.name),
+            true => self.find_consumer(&replica, record.id, &config.name),
             false => None,
         };
         config.is_unnamed = !is_named;
         if config.is_unnamed {
-            config.name = self.made_up_name(&lane, placed.id);
+            config.name = self.generate_consumer_name(&replica, record.id);
         }
         let name = config.name.clone();
         let key = match existing {
-            Some(_) if action == Action::Create && !is_as_before => {
+            Some(_) if action == Action::Create && !can_match => {
                 return Err(Error::ConsumerAlreadyExists);
             }
             Some((id, before)) => {
-                self.update_consumer(&lane, &placed, (id, &before), config, action)
+                self.update_consumer(&replica, &record, (id, &before), config, action)
                     .await?;
                 if before.pause_until_ns > self.clock.wall_ns() {
-                    self.announce_pause(placed.id, &name, before.pause_until_ns);
+                    self.announce_pause(record.id, &name, before.pause_until_ns);
                 }
                 if before.sourcing {
-                    return Ok(self.reset_at(&lane, (placed.id, id), None).await?.1);
+                    return Ok(self.reset_at(&replica, (record.id, id), None).await?.1);
                 }
-                (placed.id, id)
+                (record.id, id)
             }
             None if action == Action::Update => return Err(Error::ConsumerDoesNotExist),
-            None => self.new_consumer(account, &lane, &placed, config).await?,
+            None => self.new_consumer(account, &replica, &record, config).await?,
         };
         // Locate the stream again: it may have moved meanwhile.
-        if let Ok((_, lane)) = self.locate(account, stream)
-            && let Ok(info) = ask_for(&lane, move |engine| engine.take_into_use(key)).await
+        if let Ok((_, replica)) = self.locate(account, stream)
+            && let Ok(info) = query_deferred(&replica, move |engine| engine.activate_and_describe(key)).await
         {
-            return self.placed_info(&lane, info);
+            return self.with_cluster_info(&replica, info);
         }
         // Leadership has moved. A retry at the new leader finds a named consumer, but would duplicate an unnamed one, so delete
         // that.
         if !is_named {
             let (stream, consumer) = key;
             let command = Command::DeleteConsumer { stream, consumer };
-            let deleted = self.until_led(|| self.command(stream, &command)).await;
+            let deleted = self.retry_across_leaders(|| self.command(stream, &command)).await;
             deleted.map_err(|_| Error::OutcomeUnknown)?;
-            self.tell_deleted(account, &placed.config.name, &name);
+            self.announce_consumer_deleted(account, &record.config.name, &name);
         }
         Err(Error::NotAvailable)
     }
 
     /// Whether repeating a create request can match the existing consumer. As in nats-server, it cannot for an ephemeral
     /// consumer on a standalone node without an explicit inactive threshold.
-    fn is_comparable(&self, config: &ConsumerConfig, stream: &StreamConfig) -> bool {
-        let is_given = config.inactive_threshold_ns > 0 || stream.consumer_limits.inactive_threshold_ns > 0;
-        self.peers.is_some() || !config.durable.is_empty() || is_given
+    fn can_match_existing(&self, config: &ConsumerConfig, stream: &StreamConfig) -> bool {
+        let has_threshold =
+            config.inactive_threshold_ns > 0 || stream.consumer_limits.inactive_threshold_ns > 0;
+        self.peers.is_some() || !config.durable.is_empty() || has_threshold
     }
 
     async fn new_consumer(
         &self,
         account: &str,
-        lane: &Lane,
-        placed: &Placed,
+        replica: &Replica,
+        record: &StreamRecord,
         config: ConsumerConfig,
     ) -> Result<(StreamId, ConsumerId), Error> {
         if config.holder().is_some() {
             return Err(crate::config::HOLD_IS_RESERVED);
         }
-        self.check_count(account, lane, placed)?;
-        let handle = self.registry.by_id(placed.id).ok_or(Error::StreamNotFound)?;
-        let look = |view: &mut View| {
-            let stream = view.stream(placed.id).ok_or(Error::StreamNotFound)?;
+        self.check_consumer_count(account, replica, record)?;
+        let handle = self.registry.by_id(record.id).ok_or(Error::StreamNotFound)?;
+        let query = |view: &mut View| {
+            let stream = view.stream(record.id).ok_or(Error::StreamNotFound)?;
             stream.check_new_consumer(&config)?;
             let highest = stream.consumers().next_back().map_or(0, |consumer| consumer.id.0);
-            Ok((start_of(view, placed.id, &config)?, highest))
+            Ok((start_sequence(view, record.id, &config)?, highest))
         };
-        let (start_seq, highest) = lane.look(look).await?;
+        let (start_seq, highest) = replica.lookup(query).await?;
         // Derive the ID from the clock too: earlier leaders may have assigned IDs to consumers that are deleted or not yet known
         // here.
         let consumer = handle.new_consumer_id(highest.max(self.clock.wall_ns() / 1000));
         let name: Arc<str> = Arc::from(&*config.name);
         let pause_until_ns = config.pause_until_ns;
         let command = Command::CreateConsumer {
-            stream: placed.id,
+            stream: record.id,
             consumer,
             start_seq,
             config,
         };
-        done(self.command(placed.id, &command).await?)?;
+        into_result(self.command(record.id, &command).await?)?;
         let stream = Arc::clone(handle.name());
-        self.outlet.advisory(
+        self.events.advisory(
             account,
             Advisory::ConsumerCreated {
                 stream,
@@ -138,15 +139,15 @@ impl Streams {
         );
         self.announce_first_leader(account, handle.name(), Some(&name));
         if pause_until_ns > self.clock.wall_ns() {
-            self.announce_pause(placed.id, &name, pause_until_ns);
+            self.announce_pause(record.id, &name, pause_until_ns);
         }
-        Ok((placed.id, consumer))
+        Ok((record.id, consumer))
     }
 
     async fn update_consumer(
         &self,
-        lane: &Lane,
-        placed: &Placed,
+        replica: &Replica,
+        record: &StreamRecord,
         (id, before): (ConsumerId, &ConsumerConfig),
         mut config: ConsumerConfig,
         action: Action,
@@ -161,61 +162,62 @@ impl Streams {
         if action == Action::Create {
             return Err(Error::ConsumerAlreadyExists);
         }
-        let key = (placed.id, id);
-        let bound = ask(lane, move |engine| engine.is_bound(key)).await?;
-        lane.machine.with(|view| {
-            let stream = view.stream(placed.id).ok_or(Error::StreamNotFound)?;
+        let key = (record.id, id);
+        let bound = query_engine(replica, move |engine| engine.is_bound(key)).await?;
+        replica.machine.with(|view| {
+            let stream = view.stream(record.id).ok_or(Error::StreamNotFound)?;
             let consumer = stream.consumer(id).ok_or(Error::ConsumerNotFound)?;
             stream.check_changed_consumer(consumer, &config, bound)
         })?;
         config.name = before.name.clone();
         let command = Command::UpdateConsumer {
-            stream: placed.id,
+            stream: record.id,
             consumer: id,
             config,
         };
-        done(self.command(placed.id, &command).await?)?;
-        lane.desk.run(move |engine| engine.reconfigure(key));
+        into_result(self.command(record.id, &command).await?)?;
+        replica.inbox.run(move |engine| engine.reconfigure(key));
         Ok(())
     }
 
     #[crate::boxed]
     pub async fn delete_consumer(&self, account: &str, stream: &str, name: &str) -> Result<(), Error> {
-        let _turn = self.turns.of(account, stream).await;
-        let (placed, lane) = self.locate_arrived(account, stream).await?;
+        let _guard = self.stream_locks.lock(account, stream).await;
+        let (record, replica) = self.locate_arrived(account, stream).await?;
         let (consumer, _) = self
-            .existing(&lane, placed.id, name)
+            .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
         let command = Command::DeleteConsumer {
-            stream: placed.id,
+            stream: record.id,
             consumer,
         };
-        done(self.command(placed.id, &command).await?)?;
+        into_result(self.command(record.id, &command).await?)?;
         // Stop the consumer before responding. If leadership has moved, the new leader's engine starts without it.
-        let _ = ask(&lane, Engine::take_changes).await;
-        self.tell_deleted(account, stream, name);
+        let _ = query_engine(&replica, ConsumerEngine::process_changes).await;
+        self.announce_consumer_deleted(account, stream, name);
         Ok(())
     }
 
-    pub(super) fn tell_deleted(&self, account: &str, stream: &str, consumer: &str) {
+    pub(super) fn announce_consumer_deleted(&self, account: &str, stream: &str, consumer: &str) {
         let (stream, consumer) = (stream.into(), consumer.into());
-        self.outlet
+        self.events
             .advisory(account, Advisory::ConsumerDeleted { stream, consumer });
     }
 
     /// A consumer's configuration, if this node has a replica of the stream.
     pub fn consumer_config(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>> {
-        let (placed, lane) = self.locate(account, stream).ok()?;
-        self.existing(&lane, placed.id, name).map(|(_, config)| config)
+        let (record, replica) = self.locate(account, stream).ok()?;
+        self.find_consumer(&replica, record.id, name)
+            .map(|(_, config)| config)
     }
 
-    pub(crate) fn existing(
+    pub(crate) fn find_consumer(
         &self,
-        lane: &Lane,
+        replica: &Replica,
         stream: StreamId,
         name: &str,
     ) -> Option<(ConsumerId, Arc<ConsumerConfig>)> {
-        lane.machine.with(|view| {
+        replica.machine.with(|view| {
             let consumer = view.stream(stream)?.consumer_named(name)?;
             Some((consumer.id, Arc::clone(&consumer.config)))
         })
@@ -229,17 +231,22 @@ impl Streams {
         }
     }
 
-    pub(super) fn check_count(&self, account: &str, lane: &Lane, placed: &Placed) -> Result<(), Error> {
-        let of_stream = placed.config.max_consumers;
-        let of_account = self.registry.usage(account).limits().max_consumers;
-        let limit = match (of_stream > 0, of_account > 0) {
-            (true, true) => of_stream.min(of_account),
-            (true, false) => of_stream,
-            (false, true) => of_account,
+    pub(super) fn check_consumer_count(
+        &self,
+        account: &str,
+        replica: &Replica,
+        record: &StreamRecord,
+    ) -> Result<(), Error> {
+        let stream_limit = record.config.max_consumers;
+        let account_limit = self.registry.usage(account).limits().max_consumers;
+        let limit = match (stream_limit > 0, account_limit > 0) {
+            (true, true) => stream_limit.min(account_limit),
+            (true, false) => stream_limit,
+            (false, true) => account_limit,
             (false, false) => return Ok(()),
         };
-        let count = lane.machine.with(|view| {
-            view.stream(placed.id)
+        let count = replica.machine.with(|view| {
+            view.stream(record.id)
                 .map_or(0, |stream| stream.consumers().len() - stream.holds)
         });
         match count as i64 >= limit {
@@ -249,17 +256,17 @@ impl Streams {
     }
 
     /// Generates a name that no consumer of the stream has.
-    fn made_up_name(&self, lane: &Lane, stream: StreamId) -> Box<str> {
+    fn generate_consumer_name(&self, replica: &Replica, stream: StreamId) -> Box<str> {
         let hasher = FixedState::with_seed(self.clock.wall_ns());
-        let mut names = (0_u64..).map(|attempt| letters(hasher.hash_one(attempt)));
+        let mut names = (0_u64..).map(|attempt| base62(hasher.hash_one(attempt)));
         names
-            .find(|name| self.existing(lane, stream, name).is_none())
+            .find(|name| self.find_consumer(replica, stream, name).is_none())
             .unwrap_or_default()
     }
 }
 
 /// Returns a new consumer's start sequence under its deliver policy.
-fn start_of(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<u64, Error> {
+fn start_sequence(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<u64, Error> {
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
     let (first, last) = (stream.first_seq, stream.stable_seq().max(stream.first_seq - 1));
     let filters = Filters::new(config.filters());
@@ -282,10 +289,10 @@ fn start_of(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<u6
 }
 
 /// Formats a number as a fixed-length base 62 string.
-fn letters(mut number: u64) -> Box<str> {
+fn base62(mut number: u64) -> Box<str> {
     const ALPHABET: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-    let mut name = String::with_capacity(NAME_LETTERS);
-    for _ in 0..NAME_LETTERS {
+    let mut name = String::with_capacity(GENERATED_NAME_LEN);
+    for _ in 0..GENERATED_NAME_LEN {
         name.push(char::from(ALPHABET[(number % 62) as usize]));
         number /= 62;
     }
@@ -293,8 +300,12 @@ fn letters(mut number: u64) -> Box<str> {
 }
 
 /// Checks that a stream's existing consumers satisfy its new consumer limits.
-pub(super) fn check_consumers(lane: &Lane, placed: &Placed, new: &StreamConfig) -> Result<(), Error> {
-    let (old, limits) = (placed.config.consumer_limits, new.consumer_limits);
+pub(super) fn check_consumers(
+    replica: &Replica,
+    record: &StreamRecord,
+    new: &StreamConfig,
+) -> Result<(), Error> {
+    let (old, limits) = (record.config.consumer_limits, new.consumer_limits);
     let threshold = limits.inactive_threshold_ns;
     let pending = limits.max_ack_pending;
     let changed = (threshold > 0 && threshold != old.inactive_threshold_ns)
@@ -302,22 +313,22 @@ pub(super) fn check_consumers(lane: &Lane, placed: &Placed, new: &StreamConfig) 
     if !changed {
         return Ok(());
     }
-    let mut beyond: Vec<String> = lane.machine.with(|view| {
+    let mut violating: Vec<String> = replica.machine.with(|view| {
         let consumers = view
-            .stream(placed.id)
+            .stream(record.id)
             .into_iter()
             .flat_map(|stream| stream.consumers());
-        let beyond = consumers.filter(|consumer| {
+        let violating = consumers.filter(|consumer| {
             let config = &consumer.config;
             (threshold > 0 && config.inactive_threshold_ns > threshold)
                 || (pending > 0 && config.max_ack_pending > pending)
         });
-        beyond.map(|consumer| consumer.name.to_string()).collect()
+        violating.map(|consumer| consumer.name.to_string()).collect()
     });
-    if beyond.is_empty() {
+    if violating.is_empty() {
         return Ok(());
     }
-    beyond.sort();
-    let names = beyond.join(", ");
+    violating.sort();
+    let names = violating.join(", ");
     Err(Error::LimitsViolateConsumers(names.into()))
 }

@@ -7,22 +7,22 @@ use tokio::time::Instant;
 
 use crate::config::{StreamConfig, check_stream_update};
 use crate::error::Error;
+use crate::events::Advisory;
 use crate::handle::StreamRef;
-use crate::meta::{MetaCommand, Placed};
-use crate::metadata::cluster::LEADER_PATIENCE;
+use crate::meta::{MetaCommand, StreamRecord};
+use crate::metadata::cluster::LEADER_TIMEOUT;
 use crate::metadata::replication::{REPLICAS, set_wanted};
-use crate::outlet::Advisory;
-use crate::service::HANDED_OVER;
+use crate::service::TRANSFER_RETRY_DELAY;
 use crate::types::StreamInfo;
 use crate::{Streams, from_storage};
 
 /// After this long, a group's leader has completed any creation that was interrupted.
-const CREATION_NS: u64 = 30_000_000_000;
+const MAX_CREATION_NS: u64 = 30_000_000_000;
 
 /// A stream's metadata record, and whether this request created it.
-enum Named {
-    Before(Arc<Placed>),
-    Now(Arc<Placed>),
+enum CreatedRecord {
+    Existing(Arc<StreamRecord>),
+    New(Arc<StreamRecord>),
 }
 
 impl Streams {
@@ -39,40 +39,40 @@ impl Streams {
         }
         self.prepare_config(account, &mut config, pedantic).await?;
         self.controller.await_nodes(&config).await;
-        let turn = self.turns.of(account, &config.name).await;
-        let named = match self.name_stream(account, &config).await {
+        let guard = self.stream_locks.lock(account, &config.name).await;
+        let created = match self.ensure_record(account, &config).await {
             // The metadata leader changed meanwhile. A second attempt finds the record if the first one created it.
             Err(Error::OutcomeUnknown) if self.peers.is_some() => {
-                match self.name_stream(account, &config).await {
-                    Ok(Named::Before(placed)) => Ok(Named::Now(placed)),
+                match self.ensure_record(account, &config).await {
+                    Ok(CreatedRecord::Existing(record)) => Ok(CreatedRecord::New(record)),
                     Err(error) if error != Error::StreamNameInUse => Err(Error::OutcomeUnknown),
-                    named => named,
+                    created => created,
                 }
             }
-            named => named,
+            created => created,
         };
-        match named? {
-            Named::Before(placed) => {
+        match created? {
+            CreatedRecord::Existing(record) => {
                 if self.peers.is_some() {
                     // The metadata record can exist before the data does.
-                    self.make_missing(&placed).await?;
-                    drop(turn);
-                    let is_new = self.wall_ns().saturating_sub(placed.created_ns) < CREATION_NS;
-                    self.spread_subjects(&placed, is_new).await;
+                    self.ensure_data(&record).await?;
+                    drop(guard);
+                    let is_new = self.wall_ns().saturating_sub(record.created_ns) < MAX_CREATION_NS;
+                    self.propagate_subjects(&record, is_new).await;
                 }
-                self.describe_at_leader(&placed).await
+                self.describe_at_leader(&record).await
             }
-            Named::Now(placed) => {
+            CreatedRecord::New(record) => {
                 match self.peers {
-                    Some(_) => self.make_everywhere(&placed).await,
-                    None => self.make_here(&placed).await,
+                    Some(_) => self.create_clustered(&record).await,
+                    None => self.create_standalone(&record).await,
                 }?;
-                let stream = Arc::from(&*placed.config.name);
-                self.outlet.advisory(account, Advisory::StreamCreated { stream });
-                self.announce_first_leader(account, &placed.config.name, None);
-                drop(turn);
-                self.spread_subjects(&placed, true).await;
-                self.describe_new(&placed).await
+                let stream = Arc::from(&*record.config.name);
+                self.events.advisory(account, Advisory::StreamCreated { stream });
+                self.announce_first_leader(account, &record.config.name, None);
+                drop(guard);
+                self.propagate_subjects(&record, true).await;
+                self.describe_new(&record).await
             }
         }
     }
@@ -86,7 +86,7 @@ impl Streams {
     ) -> Result<(), Error> {
         config.validate(&self.stream_limits(account, config), pedantic)?;
         config.resolve_origins(&|name: &str| self.config(account, name), pedantic)?;
-        if config.needs_format_5() && self.level_5().await?.is_none() {
+        if config.needs_format_5() && self.require_format_5().await?.is_none() {
             // nats.py sets this on every bucket, and buckets must be creatable during an upgrade.
             config.allow_msg_ttl = false;
             if config.needs_format_5() {
@@ -117,11 +117,11 @@ impl Streams {
         let total = |config: &StreamConfig| config.max_bytes.max(0).saturating_mul(count.into());
         let reserved = before.map_or(0, total);
         config.max_bytes = total(&config);
-        self.check_room(account, &config, reserved)
+        self.check_capacity(account, &config, reserved)
     }
 
     /// Returns the replica count for a stream that does not specify one.
-    pub fn usual_replicas(&self) -> i32 {
+    pub fn default_replicas(&self) -> i32 {
         if self.is_clustered() { REPLICAS } else { 1 }
     }
 
@@ -131,8 +131,8 @@ impl Streams {
     /// # Errors
     /// As [`create_stream`](Streams::create_stream).
     pub async fn create_replicated(&self, account: &str, config: &StreamConfig) -> Result<(), Error> {
-        let until = Instant::now() + LEADER_PATIENCE;
-        let mut num_replicas = self.usual_replicas();
+        let deadline = Instant::now() + LEADER_TIMEOUT;
+        let mut num_replicas = self.default_replicas();
         loop {
             let mut config = StreamConfig {
                 num_replicas,
@@ -142,12 +142,12 @@ impl Streams {
             match self.create_stream(account, config, false).await {
                 Err(Error::NoSuitablePeers) if num_replicas > 1 => num_replicas = 1,
                 Err(Error::NotAvailable | Error::OutcomeUnknown)
-                    if self.is_clustered() && Instant::now() < until =>
+                    if self.is_clustered() && Instant::now() < deadline =>
                 {
-                    tokio::time::sleep(HANDED_OVER).await;
+                    tokio::time::sleep(TRANSFER_RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error),
-                Ok(info) if num_replicas < self.usual_replicas() => {
+                Ok(info) if num_replicas < self.default_replicas() => {
                     let stream = &*info.config.name;
                     tracing::warn!(
                         account,
@@ -167,7 +167,7 @@ impl Streams {
     /// # Errors
     /// The stream does not exist and cannot be created, or the metadata group has no quorum.
     #[crate::boxed]
-    pub async fn provide(&self, account: &str, config: &StreamConfig) -> Result<StreamRef, Error> {
+    pub async fn get_or_create(&self, account: &str, config: &StreamConfig) -> Result<StreamRef, Error> {
         if !self.is_enabled(account) {
             return Err(Error::AccountDisabled);
         }
@@ -175,8 +175,8 @@ impl Streams {
             Err(Error::StreamNotFound) => {}
             found => return self.when_usable(found?).await,
         }
-        let made = self.create_replicated(account, config).await;
-        match (self.look_up(account, &config.name).await, made) {
+        let result = self.create_replicated(account, config).await;
+        match (self.look_up(account, &config.name).await, result) {
             (Err(Error::StreamNotFound), Err(error)) => Err(error),
             (found, _) => found,
         }
@@ -185,28 +185,30 @@ impl Streams {
     /// A stream that another node is still creating is in the metadata before its group has it, and would refuse writes.
     async fn when_usable(&self, stream: StreamRef) -> Result<StreamRef, Error> {
         let id = stream.id();
-        let is_new = |placed: &Arc<Placed>| {
-            self.is_clustered() && self.wall_ns().saturating_sub(placed.created_ns) < CREATION_NS
+        let is_new = |record: &Arc<StreamRecord>| {
+            self.is_clustered() && self.wall_ns().saturating_sub(record.created_ns) < MAX_CREATION_NS
         };
-        if let Some(placed) = self.meta.with(|names| names.get(id)).filter(is_new) {
-            self.make_missing(&placed).await?;
+        if let Some(record) = self.meta.with(|catalog| catalog.get(id)).filter(is_new) {
+            self.ensure_data(&record).await?;
         }
         Ok(stream)
     }
 
     /// Finds or creates the stream's metadata record.
-    async fn name_stream(&self, account: &str, config: &StreamConfig) -> Result<Named, Error> {
-        let found = self.meta.with(|names| match names.find(account, &config.name) {
-            None if names.overlaps(account, &config.subjects, None) => Err(Error::SubjectsOverlap),
-            found => Ok(found),
-        })?;
-        if let Some(placed) = found {
-            return match placed.config.satisfies(config) {
-                true => Ok(Named::Before(placed)),
+    async fn ensure_record(&self, account: &str, config: &StreamConfig) -> Result<CreatedRecord, Error> {
+        let found = self
+            .meta
+            .with(|catalog| match catalog.find(account, &config.name) {
+                None if catalog.overlaps(account, &config.subjects, None) => Err(Error::SubjectsOverlap),
+                found => Ok(found),
+            })?;
+        if let Some(record) = found {
+            return match record.config.satisfies(config) {
+                true => Ok(CreatedRecord::Existing(record)),
                 false => Err(Error::StreamNameInUse),
             };
         }
-        self.check_room(account, config, 0)?;
+        self.check_capacity(account, config, 0)?;
         let group = self.controller.group_for_new(config).await?;
         let _reservation = self.controller.pending.reserve(group);
         if let Some(reason) = self.meta_group.is_full() {
@@ -219,41 +221,41 @@ impl Streams {
             max_streams: self.registry.usage(account).limits().max_streams,
             config: config.clone(),
         };
-        self.change_stream(&create).await.map(Named::Now)
+        self.change_stream(&create).await.map(CreatedRecord::New)
     }
 
     /// Creates the data of a new stream on a standalone node.
-    async fn make_here(&self, placed: &Arc<Placed>) -> Result<(), Error> {
-        if let Err(error) = self.create_data(placed).await {
+    async fn create_standalone(&self, record: &Arc<StreamRecord>) -> Result<(), Error> {
+        if let Err(error) = self.create_data(record).await {
             // Release the name. If that fails too, the next restart creates the data.
-            let _ = self.change_stream(&MetaCommand::Delete { id: placed.id }).await;
+            let _ = self.change_stream(&MetaCommand::Delete { id: record.id }).await;
             return Err(error);
         }
-        self.register(placed);
+        self.register(record);
         Ok(())
     }
 
     /// Creates the data of a new stream in a cluster. There is no rollback, since another client may already use the stream: on
     /// failure, its group's leader completes the creation.
-    async fn make_everywhere(&self, placed: &Placed) -> Result<(), Error> {
-        let made = self.make_missing(placed).await;
-        made.map_err(|_| Error::OutcomeUnknown)?;
+    async fn create_clustered(&self, record: &StreamRecord) -> Result<(), Error> {
+        let result = self.ensure_data(record).await;
+        result.map_err(|_| Error::OutcomeUnknown)?;
         // The response can arrive before the local metadata replica has applied the record.
-        match self.meta.with(|names| names.get(placed.id)) {
-            Some(_) => self.follow_names(),
+        match self.meta.with(|catalog| catalog.get(record.id)) {
+            Some(_) => self.sync_registry(),
             None => self.barrier().await.map_err(|_| Error::OutcomeUnknown)?,
         }
         Ok(())
     }
 
     /// Ensures that the stream exists in its data group, retrying across leader changes.
-    async fn make_missing(&self, placed: &Placed) -> Result<(), Error> {
-        self.until_led(|| self.create_missing(placed)).await
+    async fn ensure_data(&self, record: &StreamRecord) -> Result<(), Error> {
+        self.retry_across_leaders(|| self.create_missing(record)).await
     }
 
     /// Describes a newly created stream, retrying across leader changes.
-    async fn describe_new(&self, placed: &Arc<Placed>) -> Result<StreamInfo, Error> {
-        let describe = || self.describe_at_leader(placed).map_err(|_| Error::OutcomeUnknown);
-        self.until_led(describe).await
+    async fn describe_new(&self, record: &Arc<StreamRecord>) -> Result<StreamInfo, Error> {
+        let describe = || self.describe_at_leader(record).map_err(|_| Error::OutcomeUnknown);
+        self.retry_across_leaders(describe).await
     }
 }

@@ -8,18 +8,18 @@ use std::sync::Arc;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::handle::StreamRef;
-use crate::meta::{MetaCommand, Placed};
-use crate::{Level5, Streams};
+use crate::meta::{MetaCommand, StreamRecord};
+use crate::{Format5, Streams};
 
 /// Stream metadata with a value that is unique to each intent.
 const INTENT_KEY: &str = "mainstem.deleting";
 
 /// A deletion that any later change to the stream's configuration cancels.
-pub struct DeletionIntent(pub(crate) Arc<Placed>);
+pub struct DeletionIntent(pub(crate) Arc<StreamRecord>);
 
 impl Streams {
     /// Records the intent to delete a stream, which stays usable.
-    pub async fn prepare_deletion(&self, stream: &StreamRef, _: Level5) -> Result<DeletionIntent, Error> {
+    pub async fn prepare_deletion(&self, stream: &StreamRef, _: Format5) -> Result<DeletionIntent, Error> {
         let token = format!("{}.{}", self.node_id(), self.clock.wall_ns());
         self.set_intent(stream, Some(token)).await.map(DeletionIntent)
     }
@@ -36,21 +36,25 @@ impl Streams {
         self.set_intent(stream, None).await.map(drop)
     }
 
-    async fn set_intent(&self, stream: &StreamRef, token: Option<String>) -> Result<Arc<Placed>, Error> {
+    async fn set_intent(
+        &self,
+        stream: &StreamRef,
+        token: Option<String>,
+    ) -> Result<Arc<StreamRecord>, Error> {
         let id = stream.id();
-        let placed = self
+        let record = self
             .meta
-            .with(|names| names.get(id))
+            .with(|catalog| catalog.get(id))
             .ok_or(Error::StreamNotFound)?;
-        let mut config = StreamConfig::clone(&placed.config);
+        let mut config = StreamConfig::clone(&record.config);
         match token {
             Some(token) => config.metadata.insert(INTENT_KEY.into(), token.into()),
             None => config.metadata.remove(INTENT_KEY),
         };
-        if config == *placed.config || self.load_level() < 5 {
-            return Ok(placed);
+        if config == *record.config || self.load_format_version() < 5 {
+            return Ok(record);
         }
-        let expected = Box::new(StreamConfig::clone(&placed.config));
+        let expected = Box::new(StreamConfig::clone(&record.config));
         self.change_stream(&MetaCommand::UpdateIf { id, expected, config })
             .await
     }

@@ -2,34 +2,34 @@
 
 use crate::config::Storage;
 use crate::handle::StreamRef;
-use crate::{Place, Streams};
+use crate::{LeaderLocation, Streams};
 
 /// An epoch has 31 bits: the number of the stream's last move, then this many for its group's term.
 const TERM_BITS: u32 = 20;
-const LAST: u64 = i32::MAX as u64;
+const MAX_EPOCH: u64 = i32::MAX as u64;
 
 impl Streams {
     /// Returns the location of a stream's leader, and its epoch. The epoch is `None` if it is unknown here, and for memory
     /// streams, whose groups do not persist their terms.
-    pub fn place_and_epoch(&self, stream: &StreamRef) -> (Place, Option<u32>) {
-        let placed = self.meta.with(|names| names.get(stream.id()));
-        let placed = placed.filter(|placed| placed.config.storage == Storage::File);
-        let known = placed.and_then(|placed| {
-            let way = &self.lanes.entrance(placed.group)?.way;
-            let leader = way.leader();
+    pub fn leader_and_epoch(&self, stream: &StreamRef) -> (LeaderLocation, Option<u32>) {
+        let record = self.meta.with(|catalog| catalog.get(stream.id()));
+        let record = record.filter(|record| record.config.storage == Storage::File);
+        let known = record.and_then(|record| {
+            let route = &self.replicas.ingress(record.group)?.route;
+            let leader = route.leader();
             Some((
                 leader.into(),
-                Some(epoch(placed.moves.came_by, way.term_of(leader)?)),
+                Some(epoch(record.moves.arrival_move_id, route.term_of(leader)?)),
             ))
         });
-        known.unwrap_or_else(|| (self.place_of(stream), None))
+        known.unwrap_or_else(|| (self.leader_location(stream), None))
     }
 }
 
 /// Combines a move number and a term. Both saturate, so the epoch never decreases.
 fn epoch(moves: u64, term: u64) -> u32 {
     let term = term.min((1 << TERM_BITS) - 1);
-    ((moves.min(LAST) << TERM_BITS) + term).min(LAST) as u32
+    ((moves.min(MAX_EPOCH) << TERM_BITS) + term).min(MAX_EPOCH) as u32
 }
 
 #[cfg(test)]
@@ -44,7 +44,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_epoch_never_falls(a in (number(), number()), b in (number(), number())) {
+        fn epoch_never_decreases(a in (number(), number()), b in (number(), number())) {
             let (earlier, later) = (a.min(b), a.max(b));
             prop_assert!(epoch(earlier.0, earlier.1) <= epoch(later.0, later.1));
             prop_assert!(i32::try_from(epoch(later.0, later.1)).is_ok());

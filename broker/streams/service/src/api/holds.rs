@@ -9,18 +9,18 @@ use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::machine::View;
 use crate::matching::Filters;
-use crate::metadata::reconcile::done;
-use crate::{Level5, Streams, from_storage};
+use crate::metadata::reconcile::into_result;
+use crate::{Format5, Streams, from_storage};
 
 /// Maximum messages acknowledged by one command.
-const PAGE: usize = 2048;
+const MAX_ACKS_PER_COMMAND: usize = 2048;
 
 impl Streams {
     /// Creates a [hold](ConsumerConfig::hold) unless it exists.
     #[crate::boxed]
     pub async fn create_hold(
         &self,
-        _level: Level5,
+        _format: Format5,
         stream: &StreamRef,
         config: ConsumerConfig,
         start_seq: u64,
@@ -38,17 +38,17 @@ impl Streams {
             start_seq,
             config,
         };
-        done(self.command(stream.id(), &command).await?)
+        into_result(self.command(stream.id(), &command).await?)
     }
 
     /// Returns a consumer's configuration and acknowledgement floor from the local replica.
     pub fn ack_floor(&self, stream: &StreamRef, consumer: &str) -> Result<(Arc<ConsumerConfig>, u64), Error> {
-        let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
+        let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
         let floor = |view: &mut View| {
             let consumer = view.stream(stream.id())?.consumer_named(consumer)?;
             Some((Arc::clone(&consumer.config), consumer.ack_floor.stream))
         };
-        lane.machine.with(floor).ok_or(Error::ConsumerNotFound)
+        replica.machine.with(floor).ok_or(Error::ConsumerNotFound)
     }
 
     /// Acknowledges a consumer's messages up to a sequence, provided that it still has these filters.
@@ -60,17 +60,20 @@ impl Streams {
         filters: &Filters,
         up_to: u64,
     ) -> Result<(), Error> {
-        let (id, (_, lane)) = (stream.id(), self.locate_whole(stream.account(), stream.name())?);
+        let (id, (_, replica)) = (
+            stream.id(),
+            self.locate_complete(stream.account(), stream.name())?,
+        );
         let mut released = 0;
-        while let Some(progress) = lane
-            .look(|view| next_release(view, (id, consumer), filters, released, up_to))
+        while let Some(progress) = replica
+            .lookup(|view| next_release(view, (id, consumer), filters, released, up_to))
             .await?
         {
             let key = (id, progress.consumer);
             released = progress.delivered.stream;
-            done(self.command(id, &Command::Progress(progress)).await?)?;
+            into_result(self.command(id, &Command::Progress(progress)).await?)?;
             // The engine's copy of the position is stale now.
-            lane.desk.run(move |engine| engine.drop_consumer(key));
+            replica.inbox.run(move |engine| engine.deactivate(key));
         }
         Ok(())
     }
@@ -78,8 +81,8 @@ impl Streams {
     /// Returns the hold consumers of the streams that this node leads.
     pub fn holds(&self) -> Vec<(StreamId, Arc<ConsumerConfig>)> {
         let mut holds = Vec::new();
-        for lane in self.lanes.all().iter().filter(|lane| lane.leads()) {
-            lane.machine.with(|view| {
+        for replica in self.replicas.all().iter().filter(|replica| replica.is_leader()) {
+            replica.machine.with(|view| {
                 for stream in view.streams().filter(|stream| stream.holds > 0) {
                     let held = stream
                         .consumers()
@@ -94,8 +97,9 @@ impl Streams {
     /// Counts the matching messages from `seq` on in the local replica.
     #[crate::boxed]
     pub async fn count_from(&self, stream: &StreamRef, filters: &Filters, seq: u64) -> Result<u64, Error> {
-        let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
-        lane.look(|view| view.count_from(stream.id(), filters, seq).map_err(from_storage))
+        let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
+        replica
+            .lookup(|view| view.count_from(stream.id(), filters, seq).map_err(from_storage))
             .await
     }
 }
@@ -125,7 +129,7 @@ fn next_release(
         stream,
         filters,
         after + 1,
-        (up_to - after).min(PAGE as u64) as usize,
+        (up_to - after).min(MAX_ACKS_PER_COMMAND as u64) as usize,
         &mut found,
     )
     .map_err(from_storage)?;
@@ -138,7 +142,7 @@ fn next_release(
             consumer: deliveries + found.len() as u64,
             stream: last.seq,
         },
-        done: ranges
+        acked: ranges
             .map(|range| (range[0].seq, range[range.len() - 1].seq))
             .collect(),
         ..Progress::default()

@@ -6,8 +6,8 @@ use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::keys::consumer::ConsumerRow;
 use crate::machine::{Commands, View};
-use crate::metadata::reconcile::done;
-use crate::{Level5, Level6, Streams, from_storage};
+use crate::metadata::reconcile::into_result;
+use crate::{Format5, Format6, Streams, from_storage};
 
 /// Target size of one submission. Its commands share a log entry, and reading any of them loads the whole entry.
 const PIECE_BYTES: usize = 60 << 10;
@@ -39,19 +39,21 @@ impl StoreBatch {
     ///
     /// # Errors
     /// Only some of the messages may be stored.
-    pub fn store(mut self, _: Level5) -> impl Future<Output = Result<Vec<Error>, Error>> + Send + use<> {
+    pub fn store(mut self, _: Format5) -> impl Future<Output = Result<Vec<Error>, Error>> + Send + use<> {
         self.pieces
             .extend(Some(self.last).filter(|last| !last.is_empty()));
         let stream = self.stream;
-        let submit = |piece: Commands| stream.enter(|door| door.submit_stored(piece.bytes, piece.ends));
-        let submitted = match stream.is_over(self.pieces.iter().map(|piece| piece.bytes.len()).sum()) {
+        let submit = |piece: Commands| {
+            stream.with_proposals(|proposals| proposals.submit_stored(piece.bytes, piece.ends))
+        };
+        let submitted = match stream.limit_error(self.pieces.iter().map(|piece| piece.bytes.len()).sum()) {
             Some(error) => Err(error),
             None => Ok(self.pieces.into_iter().map(submit).collect::<Vec<_>>()),
         };
         async move {
             let mut refusals = Vec::new();
-            for answer in submitted? {
-                for outcome in answer.await.map_err(|_| Error::OutcomeUnknown)?? {
+            for reply in submitted? {
+                for outcome in reply.await.map_err(|_| Error::OutcomeUnknown)?? {
                     match outcome {
                         Outcome::Refused(Error::Moving | Error::StreamNotFound) => {
                             return Err(Error::NotAvailable);
@@ -75,26 +77,27 @@ impl Streams {
         stream: &StreamRef,
         source: Option<StreamId>,
     ) -> Result<SourceSeq, Error> {
-        let (_, lane) = self.caught_up(stream.account(), stream.name()).await?;
-        lane.look(|view: &mut View| {
-            view.source_position(stream.id(), source)
-                .map_err(from_storage)?
-                .ok_or(Error::NotAvailable)
-        })
-        .await
+        let (_, replica) = self.caught_up(stream.account(), stream.name()).await?;
+        replica
+            .lookup(|view: &mut View| {
+                view.source_position(stream.id(), source)
+                    .map_err(from_storage)?
+                    .ok_or(Error::NotAvailable)
+            })
+            .await
     }
 
     /// Replaces the [position](Self::source_position) of a source.
     #[crate::boxed]
     pub async fn set_mark(
         &self,
-        _level: Level6,
+        _format: Format6,
         stream: &StreamRef,
         source: StreamId,
         seq: SourceSeq,
     ) -> Result<(), Error> {
         let stream = stream.id();
-        done(
+        into_result(
             self.command(stream, &Command::SetMark { stream, source, seq })
                 .await?,
         )
@@ -104,18 +107,18 @@ impl Streams {
     #[crate::boxed]
     pub async fn import_consumer(
         &self,
-        _level: Level5,
+        _format: Format5,
         stream: &StreamRef,
         config: ConsumerConfig,
         created_ns: u64,
         position: SeqPair,
     ) -> Result<(), Error> {
         let (account, mut config) = (stream.account(), config);
-        let _turn = self.turns.of(account, stream.name()).await;
-        let (placed, lane) = self.locate_arrived(account, stream.name()).await?;
-        config.validate(&placed.config, &self.consumer_limits(account), false)?;
-        if self.existing(&lane, placed.id, &config.name).is_none() {
-            self.check_count(account, &lane, &placed)?;
+        let _guard = self.stream_locks.lock(account, stream.name()).await;
+        let (record, replica) = self.locate_arrived(account, stream.name()).await?;
+        config.validate(&record.config, &self.consumer_limits(account), false)?;
+        if self.find_consumer(&replica, record.id, &config.name).is_none() {
+            self.check_consumer_count(account, &replica, &record)?;
         }
         let now_ns = self.clock.wall_ns();
         let row = ConsumerRow {
@@ -127,10 +130,10 @@ impl Streams {
             ..ConsumerRow::default()
         };
         let command = Command::ImportConsumer {
-            stream: placed.id,
+            stream: record.id,
             consumer: stream.new_consumer_id(now_ns / 1000),
             row: row.encode().into(),
         };
-        done(self.command(placed.id, &command).await?)
+        into_result(self.command(record.id, &command).await?)
     }
 }

@@ -1,18 +1,18 @@
 //! Requests of frontends that create, change, delete or describe streams and consumers.
 
-mod again;
 mod consumer_control;
+pub(crate) mod consumer_queries;
 mod consumers;
 mod create;
 mod deletion;
 mod epoch;
+pub(crate) mod frontend_writes;
 mod holds;
 pub(crate) mod import;
-pub(crate) mod inquiries;
-mod ledger;
 pub(crate) mod outbox;
-pub(crate) mod own;
+mod retry;
 mod schedules;
 pub(crate) mod streams;
+pub(crate) mod striped_lock;
 pub(crate) mod survey;
-pub(crate) mod turns;
+mod transactions;

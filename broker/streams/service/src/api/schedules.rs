@@ -6,7 +6,7 @@ use crate::handle::StreamRef;
 use crate::machine::View;
 use crate::timed::{NEVER, Pattern, invalid_pattern};
 use crate::types::GetMessage;
-use crate::{Level5, StoreBatch, Streams, from_storage};
+use crate::{Format5, StoreBatch, Streams, from_storage};
 
 impl Streams {
     /// Sets the next firing of schedules in an importing stream, without firing them. Each is given by its sequence and the time that
@@ -14,26 +14,26 @@ impl Streams {
     #[crate::boxed]
     pub async fn resume_schedules(
         &self,
-        level: Level5,
+        format: Format5,
         stream: &StreamRef,
         schedules: &[(u64, Option<u64>)],
         fired_until_ns: u64,
     ) -> Result<(), Error> {
         let (account, name) = (stream.account(), stream.name());
-        let (_, lane) = self.caught_up(account, name).await?;
+        let (_, replica) = self.caught_up(account, name).await?;
         let mut batch = StoreBatch::new(stream);
         for &(seq, announced_ns) in schedules {
-            let due_ns = lane
-                .look(|view: &mut View| view.firing_ns(stream.id(), seq).map_err(from_storage))
+            let due_ns = replica
+                .lookup(|view: &mut View| view.firing_ns(stream.id(), seq).map_err(from_storage))
                 .await?;
             // The schedule was removed, or stopped by a later message on its subject.
             if due_ns == 0 || due_ns == NEVER {
                 continue;
             }
             let message = self
-                .get_message_here(account, name, &GetMessage::Seq(seq))
+                .get_message_local(account, name, &GetMessage::Seq(seq))
                 .await?;
-            let pattern = match Pattern::of(&message.headers) {
+            let pattern = match Pattern::from_headers(&message.headers) {
                 // nats-server ignores such a header in a message that was stored before schedules were enabled.
                 Err(error) if error == invalid_pattern() => None,
                 pattern => pattern?,
@@ -52,6 +52,6 @@ impl Streams {
                 record: None,
             });
         }
-        batch.store(level).await?.pop().map_or(Ok(()), Err)
+        batch.store(format).await?.pop().map_or(Ok(()), Err)
     }
 }

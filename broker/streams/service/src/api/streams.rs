@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
+use super::consumer_queries::consumers_of;
 use super::consumers::check_consumers;
 use super::deletion::DeletionIntent;
-use super::inquiries::consumers_of;
 use crate::command::{Command, StreamId};
 use crate::config::{Compression, Metadata, Storage, StreamConfig, StreamLimits, check_stream_update};
-use crate::engine::Engine;
+use crate::delivery::ConsumerEngine;
 use crate::error::Error;
+use crate::events::Advisory;
 use crate::handle::StreamRef;
 use crate::machine::View;
 use crate::matching::{self, Filters};
-use crate::meta::{MetaCommand, Placed};
-use crate::metadata::reconcile::done;
-use crate::outlet::Advisory;
+use crate::meta::{MetaCommand, StreamRecord};
+use crate::metadata::reconcile::into_result;
 use crate::proposer::Leader;
-use crate::replicas::lane::Lane;
+use crate::replica_manager::replica::Replica;
 use crate::types::{AccountInfo, InfoOptions, Page, PurgeOptions, StreamInfo, StreamSummary};
 use crate::{Streams, from_storage};
 
@@ -47,31 +47,31 @@ impl Streams {
         prepare: impl Future<Output = Result<(), Error>> + Send,
     ) -> Result<StreamInfo, Error> {
         self.controller.await_nodes(&config).await;
-        let turn = self.turns.of(account, &config.name).await;
-        let (before, lane) = self.locate(account, &config.name)?;
+        let guard = self.stream_locks.lock(account, &config.name).await;
+        let (before, replica) = self.locate(account, &config.name)?;
         self.prepare_config(account, &mut config, pedantic).await?;
         check_stream_update(&before.config, &mut config)?;
         self.controller.check_placement(&config)?;
-        check_consumers(&lane, &before, &config)?;
-        self.check_room(account, &config, before.config.max_bytes.max(0))?;
+        check_consumers(&replica, &before, &config)?;
+        self.check_capacity(account, &config, before.config.max_bytes.max(0))?;
         if self
             .meta
-            .with(|names| names.overlaps(account, &config.subjects, Some(before.id)))
+            .with(|catalog| catalog.overlaps(account, &config.subjects, Some(before.id)))
         {
             return Err(Error::SubjectsOverlap);
         }
         prepare.await?;
-        let placed = self
+        let record = self
             .change_stream(&MetaCommand::Update {
                 id: before.id,
                 config,
             })
             .await?;
-        if let Err(error) = self.apply_newest_config(Arc::clone(&placed)).await {
+        if let Err(error) = self.apply_newest_config(Arc::clone(&record)).await {
             if self.peers.is_some() {
                 // The recorded configuration will take effect: the group's next leader reconciles it.
-                let is_there = self.meta.with(|names| names.get(placed.id)).is_some();
-                return Err(if is_there { Error::OutcomeUnknown } else { error });
+                let exists = self.meta.with(|catalog| catalog.get(record.id)).is_some();
+                return Err(if exists { Error::OutcomeUnknown } else { error });
             }
             let config = (*before.config).clone();
             // Roll the record back. If that fails too, reconciliation at the next start applies it.
@@ -83,25 +83,25 @@ impl Streams {
                 .await;
             return Err(error);
         }
-        if let Some(stream) = self.registry.by_id(placed.id) {
+        if let Some(stream) = self.registry.by_id(record.id) {
             if self.peers.is_none() {
-                stream.reconfigure(&placed.config);
-                self.announce_config(&stream, Some(&placed.config));
+                stream.reconfigure(&record.config);
+                self.announce_config(&stream, Some(&record.config));
             }
             let name = Arc::clone(stream.name());
-            self.outlet
+            self.events
                 .advisory(account, Advisory::StreamUpdated { stream: name });
         }
-        let described = self.describe_updated(&placed).await;
-        drop(turn);
-        self.spread_subjects(&placed, placed.config.subjects != before.config.subjects)
+        let described = self.describe_updated(&record).await;
+        drop(guard);
+        self.propagate_subjects(&record, record.config.subjects != before.config.subjects)
             .await;
         described
     }
 
     /// Passes a stream's configuration, or its deletion, to the frontends and to the log, which all streams share.
     pub(crate) fn announce_config(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
-        self.outlet.stream_changed(stream, config);
+        self.events.stream_changed(stream, config);
         let mut compressed = self.compressed.lock();
         match config
             .is_some_and(|config| config.compression == Compression::S2 && config.storage == Storage::File)
@@ -114,11 +114,11 @@ impl Streams {
 
     /// Describes a stream after an update. It takes a read barrier, because a remote leader can respond before the local replica
     /// has applied the change.
-    async fn describe_updated(&self, placed: &Placed) -> Result<StreamInfo, Error> {
-        let (placed, lane) = self.caught_up(&placed.account, &placed.config.name).await?;
-        lane.machine.with(|view| self.registry.count(view));
-        lane.desk.run(Engine::take_changes);
-        self.describe_in(&lane, placed.id, &InfoOptions::default())
+    async fn describe_updated(&self, record: &StreamRecord) -> Result<StreamInfo, Error> {
+        let (record, replica) = self.caught_up(&record.account, &record.config.name).await?;
+        replica.machine.with(|view| self.registry.record_usage(view));
+        replica.inbox.run(ConsumerEngine::process_changes);
+        self.describe_in(&replica, record.id, &InfoOptions::default())
     }
 
     /// Deletes a stream. If its group has no leader, the data is removed once it has one.
@@ -133,16 +133,16 @@ impl Streams {
         name: &str,
         intent: Option<&DeletionIntent>,
     ) -> Result<(), Error> {
-        let turn = self.turns.of(account, name).await;
-        let placed = self.meta.with(|names| names.find(account, name));
-        let placed = placed.ok_or(Error::StreamNotFound)?;
-        let lane = self.lane_of(&placed);
-        let is_led = self.lanes.leader(placed.group) != Leader::Nobody;
-        if lane.is_none() && (is_led || self.peers.is_none()) {
+        let guard = self.stream_locks.lock(account, name).await;
+        let record = self.meta.with(|catalog| catalog.find(account, name));
+        let record = record.ok_or(Error::StreamNotFound)?;
+        let replica = self.replica_for(&record);
+        let has_leader = self.replicas.leader(record.group) != Leader::Unknown;
+        if replica.is_none() && (has_leader || self.peers.is_none()) {
             return Err(self.locate(account, name).err().unwrap_or(Error::NotAvailable));
         }
-        let stream = self.registry.by_id(placed.id);
-        let consumers = lane.as_ref().map(|lane| consumers_of(lane, placed.id));
+        let stream = self.registry.by_id(record.id);
+        let consumers = replica.as_ref().map(|replica| consumers_of(replica, record.id));
         let unroute = || {
             stream
                 .iter()
@@ -155,71 +155,71 @@ impl Streams {
             deleted.inspect(|_| unroute())
         } else {
             unroute();
-            self.change_stream(&MetaCommand::Delete { id: placed.id }).await
+            self.change_stream(&MetaCommand::Delete { id: record.id }).await
         };
         if let Err(error) = &deleted {
             let error = error.clone();
             match (&stream, &self.peers) {
                 // The outcome may be unknown, so restore the routes from the current metadata.
-                (Some(_), Some(_)) => self.follow_now(placed.id),
-                (Some(stream), None) => self.announce_config(stream, Some(&placed.config)),
+                (Some(_), Some(_)) => self.sync_stream_now(record.id),
+                (Some(stream), None) => self.announce_config(stream, Some(&record.config)),
                 (None, _) => {}
             }
             return Err(error);
         }
         // The record is deleted. If removing the data fails, a restart or the group's leader removes it later.
-        let door = match deleted {
-            Ok(placed) => self
-                .lanes
-                .entrance(placed.group)
-                .map(|entrance| Arc::clone(&entrance.door)),
+        let proposals = match deleted {
+            Ok(record) => self
+                .replicas
+                .ingress(record.group)
+                .map(|ingress| Arc::clone(&ingress.proposals)),
             Err(_) => None,
         };
-        let door = door.or_else(|| lane.map(|lane| Arc::clone(&lane.door)));
-        let removed = match door.filter(|_| is_led || self.peers.is_none()) {
-            Some(door) => door.call(&Command::DeleteStream { stream: placed.id }).await,
+        let proposals = proposals.or_else(|| replica.map(|replica| Arc::clone(&replica.proposals)));
+        let removed = match proposals.filter(|_| has_leader || self.peers.is_none()) {
+            Some(proposals) => proposals.call(&Command::DeleteStream { stream: record.id }).await,
             None => Err(Error::NotAvailable),
         };
-        match removed.and_then(done) {
+        match removed.and_then(into_result) {
             Err(error) if self.peers.is_some() => {
-                tracing::info!(stream = placed.id.0, %error, "removal of the stream's data is deferred");
+                tracing::info!(stream = record.id.0, %error, "removal of the stream's data is deferred");
             }
             removed => removed?,
         }
-        if let Some(lane) = self.lanes.get(placed.group) {
+        if let Some(replica) = self.replicas.get(record.group) {
             // Update usage before responding, so that the client can reuse the space at once.
-            lane.machine.with(|view| self.registry.count(view));
+            replica.machine.with(|view| self.registry.record_usage(view));
         }
         if let Some(stream) = stream {
             self.registry.remove(&stream);
             let name = Arc::clone(stream.name());
             for (consumer, _) in consumers.into_iter().flatten() {
-                self.tell_deleted(account, &name, &consumer);
+                self.announce_consumer_deleted(account, &name, &consumer);
             }
-            self.outlet
+            self.events
                 .advisory(account, Advisory::StreamDeleted { stream: name });
         }
-        drop(turn);
-        self.spread(placed.id).await;
+        drop(guard);
+        self.propagate(record.id).await;
         Ok(())
     }
 
     /// Purges messages, and returns how many were removed.
     pub async fn purge(&self, account: &str, name: &str, purge: PurgeOptions) -> Result<u64, Error> {
-        let (placed, lane) = self.locate_arrived(account, name).await?;
+        let (record, replica) = self.locate_arrived(account, name).await?;
         let mut below_seq = purge.below_seq;
         if below_seq == 0 && purge.keep == 0 && purge.filter.is_some() {
             // A filtered purge takes several steps. Bound it, so that messages published meanwhile stay.
-            let last_seq = |view: &mut View| view.stream(placed.id).map_or(0, |stream| stream.last_seq);
-            below_seq = lane.machine.with(last_seq) + 1;
+            let last_seq = |view: &mut View| view.stream(record.id).map_or(0, |stream| stream.last_seq);
+            below_seq = replica.machine.with(last_seq) + 1;
         }
         let command = Command::Purge {
-            stream: placed.id,
+            stream: record.id,
             filter: purge.filter.unwrap_or_default(),
             below_seq,
             keep: purge.keep,
         };
-        self.remove(&lane, placed.id, &command).await
+        self.remove(&replica, record.id, &command).await
     }
 
     #[crate::boxed]
@@ -230,12 +230,12 @@ impl Streams {
         seq: u64,
         _erase: bool,
     ) -> Result<(), Error> {
-        let (placed, lane) = self.locate_arrived(account, name).await?;
+        let (record, replica) = self.locate_arrived(account, name).await?;
         let command = Command::DeleteMessage {
-            stream: placed.id,
+            stream: record.id,
             seq,
         };
-        self.remove(&lane, placed.id, &command).await.map(drop)
+        self.remove(&replica, record.id, &command).await.map(drop)
     }
 
     /// Removes one message, and returns whether it existed.
@@ -243,32 +243,32 @@ impl Streams {
         match self.delete_message(account, name, seq, false).await {
             Err(Error::SequenceNotFound { .. }) => Ok(false),
             // A sequence below the first one.
-            Err(Error::DeleteFailed(why)) if why == Error::NoMessageFound.to_string() => Ok(false),
+            Err(Error::DeleteFailed(reason)) if reason == Error::NoMessageFound.to_string() => Ok(false),
             removed => removed.map(|()| true),
         }
     }
 
-    async fn remove(&self, lane: &Lane, id: StreamId, command: &Command) -> Result<u64, Error> {
+    async fn remove(&self, replica: &Replica, id: StreamId, command: &Command) -> Result<u64, Error> {
         let deleted = match command {
             Command::DeleteMessage { seq, .. } => Some(*seq),
             _ => None,
         };
-        let removed = self.by_steps(id, command).await?;
+        let removed = self.repeat_until_done(id, command).await?;
         // Update usage before responding, so that the client can reuse the space at once.
-        lane.machine.with(|view| self.registry.count(view));
-        lane.desk.run(move |engine| match deleted {
-            Some(seq) => engine.deleted(id, seq),
-            None => engine.purged(id),
+        replica.machine.with(|view| self.registry.record_usage(view));
+        replica.inbox.run(move |engine| match deleted {
+            Some(seq) => engine.on_message_deleted(id, seq),
+            None => engine.on_purged(id),
         });
         Ok(removed)
     }
 
     /// Fetches the info of streams from their leaders, omitting those whose leader is unavailable.
     pub async fn infos(&self, ids: &[StreamId]) -> Vec<StreamInfo> {
-        let placed: Vec<_> = self
+        let record: Vec<_> = self
             .meta
-            .with(|names| ids.iter().filter_map(|id| names.get(*id)).collect());
-        self.describe_all(&placed).await
+            .with(|catalog| ids.iter().filter_map(|id| catalog.get(*id)).collect());
+        self.describe_all(&record).await
     }
 
     #[crate::boxed]
@@ -278,29 +278,29 @@ impl Streams {
         name: &str,
         options: &InfoOptions,
     ) -> Result<StreamInfo, Error> {
-        let (placed, lane) = self.locate_arrived(account, name).await?;
-        let cluster = self.cluster_info(lane.number());
-        let describe = |view: &mut View| described(view, placed.id, options);
-        let info = lane.look(describe).await?;
+        let (record, replica) = self.locate_arrived(account, name).await?;
+        let cluster = self.cluster_info(replica.number());
+        let describe = |view: &mut View| build_info(view, record.id, options);
+        let info = replica.lookup(describe).await?;
         Ok(StreamInfo { cluster, ..info })
     }
 
     /// Returns a stream's subjects from the local metadata, or `None` if it is unknown.
     pub fn subjects(&self, account: &str, stream: &str) -> Option<Vec<Box<str>>> {
-        let placed = self.meta.with(|names| names.find(account, stream));
-        placed.map(|placed| placed.config.subjects.clone())
+        let record = self.meta.with(|catalog| catalog.find(account, stream));
+        record.map(|record| record.config.subjects.clone())
     }
 
     /// Returns a stream's user-defined metadata as known locally, or `None` if the stream is unknown.
     pub fn metadata(&self, account: &str, stream: &str) -> Option<Metadata> {
-        let placed = self.meta.with(|names| names.find(account, stream));
-        placed.map(|placed| placed.config.metadata.clone())
+        let record = self.meta.with(|catalog| catalog.find(account, stream));
+        record.map(|record| record.config.metadata.clone())
     }
 
     /// Returns a stream's configuration from the local metadata, or `None` if it is unknown.
     pub fn config(&self, account: &str, stream: &str) -> Option<Arc<StreamConfig>> {
-        let placed = self.meta.with(|names| names.find(account, stream));
-        placed.map(|placed| Arc::clone(&placed.config))
+        let record = self.meta.with(|catalog| catalog.find(account, stream));
+        record.map(|record| Arc::clone(&record.config))
     }
 
     /// Returns a page of the names of an account's streams whose subjects overlap `filter`.
@@ -311,8 +311,8 @@ impl Streams {
         offset: usize,
         limit: usize,
     ) -> Page<Box<str>> {
-        let all = self.placed_of(account, filter);
-        page(all, offset, limit, |placed| placed.config.name.clone())
+        let all = self.records_of(account, filter);
+        page(all, offset, limit, |record| record.config.name.clone())
     }
 
     pub async fn stream_list(
@@ -322,23 +322,23 @@ impl Streams {
         offset: usize,
         limit: usize,
     ) -> Result<Page<StreamInfo>, Error> {
-        let placed = page(self.placed_of(account, filter), offset, limit, |placed| placed);
+        let record = page(self.records_of(account, filter), offset, limit, |record| record);
         Ok(Page {
-            items: self.describe_or_name(&placed.items).await,
-            total: placed.total,
-            offset: placed.offset,
+            items: self.describe_all_with_fallback(&record.items).await,
+            total: record.total,
+            offset: record.offset,
         })
     }
 
     /// Returns an account's limits and cluster-wide usage, counting every replica. Streams whose leader is unavailable are not
     /// counted.
-    pub async fn account_info_of_all(&self, account: &str) -> AccountInfo {
+    pub async fn cluster_account_info(&self, account: &str) -> AccountInfo {
         let mut info = self.account_info(account);
         if self.peers.is_none() {
             return info;
         }
         (info.memory_bytes, info.store_bytes, info.consumers) = (0, 0, 0);
-        for stream in self.describe_all(&self.placed_of(account, None)).await {
+        for stream in self.describe_all(&self.records_of(account, None)).await {
             let replicas = u64::try_from(stream.config.num_replicas).unwrap_or(1).max(1);
             let bytes = stream.state.bytes.saturating_mul(replicas);
             match stream.config.storage {
@@ -353,18 +353,18 @@ impl Streams {
     /// Returns an account's limits and its usage on this node.
     pub fn account_info(&self, account: &str) -> AccountInfo {
         let mut info = AccountInfo::default();
-        for placed in self.placed_of(account, None) {
+        for record in self.records_of(account, None) {
             info.streams += 1;
-            let reserved = placed.config.max_bytes.max(0) as u64;
-            match placed.config.storage {
+            let reserved = record.config.max_bytes.max(0) as u64;
+            match record.config.storage {
                 Storage::Memory => info.reserved_memory_bytes += reserved,
                 Storage::File => info.reserved_store_bytes += reserved,
             }
-            if let Some(lane) = self.lane_of(&placed) {
-                info.consumers += lane.machine.with(|view| {
+            if let Some(replica) = self.replica_for(&record) {
+                info.consumers += replica.machine.with(|view| {
                     // Include writes that were acknowledged but not yet counted.
-                    self.registry.count(view);
-                    let stream = view.stream(placed.id);
+                    self.registry.record_usage(view);
+                    let stream = view.stream(record.id);
                     stream.map_or(0, |stream| stream.consumers().len())
                 });
             }
@@ -377,38 +377,38 @@ impl Streams {
     }
 
     pub fn accounts(&self) -> Vec<Arc<str>> {
-        self.meta.with(|names| names.accounts())
+        self.meta.with(|catalog| catalog.accounts())
     }
 
-    fn placed_of(&self, account: &str, filter: Option<&str>) -> Vec<Arc<Placed>> {
-        let captures = |placed: &&Arc<Placed>| {
+    fn records_of(&self, account: &str, filter: Option<&str>) -> Vec<Arc<StreamRecord>> {
+        let captures = |record: &&Arc<StreamRecord>| {
             filter.is_none_or(|filter| {
-                let subjects = &placed.config.subjects;
+                let subjects = &record.config.subjects;
                 subjects.iter().any(|subject| matching::overlap(subject, filter))
             })
         };
         self.meta
-            .with(|names| names.of_account(account).filter(captures).cloned().collect())
+            .with(|catalog| catalog.in_account(account).filter(captures).cloned().collect())
     }
 
-    pub(crate) fn describe(&self, placed: &Placed, options: &InfoOptions) -> Result<StreamInfo, Error> {
-        let lane = self.lane_of(placed).ok_or(match self.peers {
+    pub(crate) fn describe(&self, record: &StreamRecord, options: &InfoOptions) -> Result<StreamInfo, Error> {
+        let replica = self.replica_for(record).ok_or(match self.peers {
             Some(_) => Error::NotAvailable,
             None => Error::StreamNotFound,
         })?;
-        self.describe_in(&lane, placed.id, options)
+        self.describe_in(&replica, record.id, options)
     }
 
     /// Describes a stream from a local replica.
     pub(crate) fn describe_in(
         &self,
-        lane: &Lane,
+        replica: &Replica,
         id: StreamId,
         options: &InfoOptions,
     ) -> Result<StreamInfo, Error> {
-        let info = lane.machine.with(|view| described(view, id, options))?;
+        let info = replica.machine.with(|view| build_info(view, id, options))?;
         Ok(StreamInfo {
-            cluster: self.cluster_info(lane.number()),
+            cluster: self.cluster_info(replica.number()),
             ..info
         })
     }
@@ -430,10 +430,15 @@ impl Streams {
     /// Checks that the stream's `max_bytes`, times its replicas, fits the account's and the cluster's limits. Every node is
     /// assumed to have this node's limit. `previous` is what the stream already reserves. A new stream without `max_bytes` needs
     /// at least one byte.
-    pub(crate) fn check_room(&self, account: &str, config: &StreamConfig, had: i64) -> Result<(), Error> {
+    pub(crate) fn check_capacity(
+        &self,
+        account: &str,
+        config: &StreamConfig,
+        previous: i64,
+    ) -> Result<(), Error> {
         let limits = self.registry.usage(account).limits();
-        let streams = self.meta.with(|names| names.count(account)) as i64;
-        let is_new = had == 0 && !self.exists(account, config);
+        let streams = self.meta.with(|catalog| catalog.count(account)) as i64;
+        let is_new = previous == 0 && !self.exists(account, config);
         if is_new && limits.max_streams > 0 && streams >= limits.max_streams {
             return Err(Error::MaximumStreams);
         }
@@ -442,32 +447,32 @@ impl Streams {
         }
         let replicas = |config: &StreamConfig| i64::from(config.num_replicas.max(1));
         let wanted = match config.max_bytes > 0 {
-            true => (config.max_bytes - had).saturating_mul(replicas(config)),
+            true => (config.max_bytes - previous).saturating_mul(replicas(config)),
             false => i64::from(is_new),
         };
         let reserved = |account| {
             self.meta
-                .with(|names| names.totals(account))
+                .with(|catalog| catalog.totals(account))
                 .reserved_bytes(config.storage)
         };
-        let of_all = self.registry.node_limits();
-        let (of_account, of_node, error) = match config.storage {
+        let node_limits = self.registry.node_limits();
+        let (account_limit, node_limit, error) = match config.storage {
             Storage::Memory => (
                 limits.max_memory_bytes,
-                of_all.max_memory_bytes,
+                node_limits.max_memory_bytes,
                 Error::MemoryExceeded,
             ),
             Storage::File => (
                 limits.max_store_bytes,
-                of_all.max_store_bytes,
+                node_limits.max_store_bytes,
                 Error::StorageExceeded,
             ),
         };
-        let over = |limit: i64, account| {
+        let exceeds = |limit: i64, account| {
             limit >= 0 && wanted > 0 && reserved(account).saturating_add(wanted) > limit
         };
         let nodes = self.meta.with_members(|members| members.active().count()).max(1) as i64;
-        if over(of_account, Some(account)) || over(of_node.saturating_mul(nodes), None) {
+        if exceeds(account_limit, Some(account)) || exceeds(node_limit.saturating_mul(nodes), None) {
             return Err(error);
         }
         Ok(())
@@ -475,16 +480,16 @@ impl Streams {
 
     fn exists(&self, account: &str, config: &StreamConfig) -> bool {
         self.meta
-            .with(|names| names.find(account, &config.name))
+            .with(|catalog| catalog.find(account, &config.name))
             .is_some()
     }
 }
 
 /// Builds a stream's info, without the cluster information.
-fn described(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<StreamInfo, Error> {
+fn build_info(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<StreamInfo, Error> {
     let state = summary(view, id)?;
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
-    if !stream.is_whole() {
+    if !stream.is_complete() {
         return Err(Error::NotAvailable);
     }
     let mut info = StreamInfo {
@@ -543,11 +548,11 @@ fn subjects(
 }
 
 /// Returns one page of a list, mapping each item.
-pub(crate) fn page<T, R>(all: Vec<T>, offset: usize, limit: usize, show: impl Fn(T) -> R) -> Page<R> {
+pub(crate) fn page<T, R>(all: Vec<T>, offset: usize, limit: usize, map: impl Fn(T) -> R) -> Page<R> {
     let total = all.len();
     let offset = offset.min(total);
     Page {
-        items: all.into_iter().skip(offset).take(limit).map(show).collect(),
+        items: all.into_iter().skip(offset).take(limit).map(map).collect(),
         total,
         offset,
     }

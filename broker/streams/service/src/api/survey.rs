@@ -3,18 +3,18 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::inquiries::ask;
+use super::consumer_queries::query_engine;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::machine::{StreamState, View};
 use crate::matching::Filters;
-use crate::meta::{NodeState, Placed};
+use crate::meta::{NodeState, StreamRecord};
 use crate::types::{ConsumerInfo, StreamInfo};
 use crate::{Streams, from_storage};
 
 /// Streams or subjects read per lock acquisition.
-const STEP: usize = 2_048;
+const SCAN_BATCH: usize = 2_048;
 
 /// Subjects with their first and last sequences, and the cursor of the next page.
 type SubjectPage = (Vec<(Box<[u8]>, RangeInclusive<u64>)>, Option<Vec<u8>>);
@@ -40,11 +40,11 @@ pub struct Definition {
 }
 
 impl Definition {
-    fn of(placed: &Placed) -> Self {
+    fn from_record(record: &StreamRecord) -> Self {
         Self {
-            id: placed.id,
-            created_ns: placed.created_ns,
-            config: Arc::clone(&placed.config),
+            id: record.id,
+            created_ns: record.created_ns,
+            config: Arc::clone(&record.config),
         }
     }
 }
@@ -95,13 +95,13 @@ impl Streams {
 
     /// Changes whenever a definition does.
     pub fn definitions_version(&self) -> u64 {
-        self.meta.with(|names| names.version)
+        self.meta.with(|catalog| catalog.version)
     }
 
     pub fn definition(&self, account: &str, stream: &str) -> Option<Definition> {
         self.meta
-            .with(|names| names.find(account, stream))
-            .map(|placed| Definition::of(&placed))
+            .with(|catalog| catalog.find(account, stream))
+            .map(|record| Definition::from_record(&record))
     }
 
     /// An account's streams, oldest first.
@@ -110,13 +110,13 @@ impl Streams {
         loop {
             let step: Vec<_> = self
                 .meta
-                .with(|names| names.behind(after).take(STEP).cloned().collect());
+                .with(|catalog| catalog.after(after).take(SCAN_BATCH).cloned().collect());
             found.extend(
                 step.iter()
-                    .filter(|placed| &*placed.account == account)
-                    .map(|placed| Definition::of(placed)),
+                    .filter(|record| &*record.account == account)
+                    .map(|record| Definition::from_record(record)),
             );
-            let Some(last) = step.get(STEP - 1) else {
+            let Some(last) = step.get(SCAN_BATCH - 1) else {
                 return found;
             };
             after = last.id;
@@ -126,15 +126,15 @@ impl Streams {
 
     /// Visits the account's streams that this node leads. `visit` blocks their group, and must be quick.
     pub fn visit_led(&self, account: &str, mut visit: impl FnMut(&StreamState)) {
-        for lane in self
-            .lanes
+        for replica in self
+            .replicas
             .all()
             .iter()
-            .filter(|lane| self.answers_for(lane.number()))
+            .filter(|replica| self.leads_group(replica.number()))
         {
-            lane.machine.with(|view| {
+            replica.machine.with(|view| {
                 view.streams()
-                    .filter(|stream| stream.is_here() && &*stream.account == account)
+                    .filter(|stream| stream.is_resident() && &*stream.account == account)
                     .for_each(&mut visit)
             });
         }
@@ -144,17 +144,17 @@ impl Streams {
     pub fn describe_led(&self, ids: impl Iterator<Item = StreamId>) -> Vec<(StreamId, StreamInfo)> {
         let led = ids.filter(|id| {
             self.by_id(*id)
-                .is_some_and(|stream| self.answers_for(stream.group()))
+                .is_some_and(|stream| self.leads_group(stream.group()))
         });
-        self.describe_here(&led.collect::<Vec<_>>())
+        self.describe_local(&led.collect::<Vec<_>>())
     }
 
     /// Like [`local_consumer_list`](Self::local_consumer_list), for one consumer.
     #[crate::boxed]
-    pub async fn consumer_now(&self, stream: StreamId, name: &str) -> Option<ConsumerInfo> {
-        let lane = self.lanes.get(self.by_id(stream)?.group())?;
-        let (consumer, _) = self.existing(&lane, stream, name)?;
-        ask(&lane, move |engine| engine.info((stream, consumer)))
+    pub async fn local_consumer_info(&self, stream: StreamId, name: &str) -> Option<ConsumerInfo> {
+        let replica = self.replicas.get(self.by_id(stream)?.group())?;
+        let (consumer, _) = self.find_consumer(&replica, stream, name)?;
+        query_engine(&replica, move |engine| engine.info((stream, consumer)))
             .await
             .ok()?
     }
@@ -187,15 +187,15 @@ impl Streams {
         filter: &str,
         from: Option<Vec<u8>>,
     ) -> Result<SubjectPage, Error> {
-        let (placed, lane) = self.locate(account, stream)?;
-        let (id, machine, filters) = (placed.id, Arc::clone(&lane.machine), Filters::new([filter]));
+        let (record, replica) = self.locate(account, stream)?;
+        let (id, machine, filters) = (record.id, Arc::clone(&replica.machine), Filters::new([filter]));
         let step = move || {
             let mut subjects = Vec::new();
-            let next =
-                machine.with(|view| view.some_subjects(id, &filters, (from.as_deref(), STEP), &mut subjects));
+            let next = machine
+                .with(|view| view.subjects_page(id, &filters, (from.as_deref(), SCAN_BATCH), &mut subjects));
             (subjects, next)
         };
-        let (subjects, next) = self.readers.ask(step).await?;
+        let (subjects, next) = self.readers.run(step).await?;
         Ok((subjects, next.map_err(from_storage)?))
     }
 
@@ -208,23 +208,23 @@ impl Streams {
         seqs: &[u64],
         end: u64,
     ) -> Result<(Vec<u64>, u64), Error> {
-        let (placed, lane) = self.locate_whole(account, stream)?;
-        let look = |view: &mut View| {
-            let state = view.stream(placed.id).filter(|state| state.last_seq + 1 >= end);
+        let (record, replica) = self.locate_complete(account, stream)?;
+        let query = |view: &mut View| {
+            let state = view.stream(record.id).filter(|state| state.last_seq + 1 >= end);
             let total = state.ok_or(Error::NotAvailable)?.msgs;
             let later = view
-                .count_from(placed.id, &Filters::all(), end)
+                .count_from(record.id, &Filters::all(), end)
                 .map_err(from_storage)?;
             Ok((
-                view.not_there(placed.id, seqs.iter().copied())
+                view.missing_seqs(record.id, seqs.iter().copied())
                     .map_err(from_storage)?,
                 total.saturating_sub(later),
             ))
         };
-        lane.look(look).await
+        replica.lookup(query).await
     }
 
-    fn answers_for(&self, group: u32) -> bool {
-        self.peers.is_none() || self.leading_lane(group).is_some()
+    fn leads_group(&self, group: u32) -> bool {
+        self.peers.is_none() || self.leading_replica(group).is_some()
     }
 }

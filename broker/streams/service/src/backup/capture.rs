@@ -15,9 +15,9 @@ use super::Backups;
 use crate::api::streams::summary;
 use crate::command::{Command, Step, StreamId};
 use crate::error::Error;
-use crate::machine::{Commands, GroupMachine, IdMark, Leaving};
+use crate::machine::{Commands, GroupMachine, IdMark, OutgoingMove};
 use crate::meta::OperationId;
-use crate::replicas::lane::Lane;
+use crate::replica_manager::replica::Replica;
 use crate::{Streams, from_storage};
 use mainstem_streams_state::backup::BackupError;
 
@@ -28,7 +28,7 @@ const COORDINATOR_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const READ_BYTES: usize = 512 << 10;
 
 pub(super) struct Capture {
-    lane: Arc<Lane>,
+    replica: Arc<Replica>,
     export: Export,
     /// Opened on first use, to keep the pause short.
     machine: OnceLock<Result<Arc<GroupMachine>, Error>>,
@@ -44,18 +44,18 @@ impl Backups {
         pauses: bool,
     ) -> Result<(), BackupError> {
         let service = self.service()?;
-        let lane = service.leading_lane(group).ok_or(Error::NotAvailable)?;
-        let pause = pauses.then(|| pause(&lane));
+        let replica = service.leading_replica(group).ok_or(Error::NotAvailable)?;
+        let pause = pauses.then(|| pause(&replica));
         let export = if pauses {
-            timeout(MAX_PAUSE, export_drained(&lane))
+            timeout(MAX_PAUSE, export_drained(&replica))
                 .await
                 .map_err(|_| Error::NotAvailable)??
         } else {
-            service.confirm(&lane).await?;
-            lane.group.export().await?
+            service.replica_barrier(&replica).await?;
+            replica.group.export().await?
         };
         let capture = Capture {
-            lane,
+            replica,
             export,
             machine: OnceLock::new(),
             pause: Mutex::new(pause),
@@ -69,23 +69,23 @@ impl Backups {
     }
 }
 
-fn pause(lane: &Lane) -> oneshot::Sender<()> {
-    let (door, (resume, resumed)) = (Arc::clone(&lane.door), oneshot::channel());
-    door.pause();
+fn pause(replica: &Replica) -> oneshot::Sender<()> {
+    let (proposals, (resume, resumed)) = (Arc::clone(&replica.proposals), oneshot::channel());
+    proposals.pause();
     tokio::spawn(async move {
         let _ = timeout(MAX_PAUSE, resumed).await;
-        door.resume();
+        proposals.resume();
     });
     resume
 }
 
 /// Waits for the entries that were proposed before the pause.
-async fn export_drained(lane: &Lane) -> Result<Export, BackupError> {
+async fn export_drained(replica: &Replica) -> Result<Export, BackupError> {
     loop {
-        let metrics = lane.group.metrics();
+        let metrics = replica.group.metrics();
         if metrics.applied == metrics.last_index {
-            let export = lane.group.export().await?;
-            if export.applied == lane.group.metrics().last_index {
+            let export = replica.group.export().await?;
+            if export.applied == replica.group.metrics().last_index {
                 return Ok(export);
             }
         }
@@ -109,8 +109,8 @@ impl Capture {
     /// Succeeds only if the snapshot was still the group's committed state when this was called.
     pub(super) async fn confirm(&self, streams: &Streams) -> Result<(), Error> {
         let _pause = self.pause.lock().take();
-        streams.confirm(&self.lane).await?;
-        (self.lane.group.metrics().last_index == self.export.applied)
+        streams.replica_barrier(&self.replica).await?;
+        (self.replica.group.metrics().last_index == self.export.applied)
             .then_some(())
             .ok_or(Error::NotAvailable)
     }
@@ -120,7 +120,10 @@ impl Capture {
         self.on_reader(move |machine| {
             let mut response = Response::default();
             for id in ids {
-                if !machine.with(|view| view.stream(StreamId(id)).is_some_and(|stream| stream.is_whole())) {
+                if !machine.with(|view| {
+                    view.stream(StreamId(id))
+                        .is_some_and(|stream| stream.is_complete())
+                }) {
                     continue;
                 }
                 let state = machine.with(|view| summary(view, StreamId(id)))?;
@@ -171,12 +174,12 @@ impl Capture {
         self: Arc<Self>,
         read: impl FnOnce(&GroupMachine) -> Result<Response, Error> + Send + 'static,
     ) -> Result<Response, BackupError> {
-        let readers = self.lane.readers.clone();
+        let readers = self.replica.readers.clone();
         let read = move || -> Result<Response, Error> {
             let open = || {
                 GroupMachine::open(
-                    self.lane.group.id(),
-                    Arc::clone(&self.lane.log),
+                    self.replica.group.id(),
+                    Arc::clone(&self.replica.log),
                     Arc::clone(&self.export.state),
                     || (),
                 )
@@ -185,15 +188,15 @@ impl Capture {
             let machine = self.machine.get_or_init(open).clone()?;
             read(&machine)
         };
-        Ok(readers.ask(read).await??)
+        Ok(readers.run(read).await??)
     }
 }
 
 /// Returns the next commands from `cursor`, and the cursor to continue at.
 fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Option<Cursor>), Error> {
-    let leaving = Leaving {
+    let leaving = OutgoingMove {
         stream: StreamId(cursor.stream),
-        number: 0,
+        move_id: 0,
     };
     let at = |section: Section, number| {
         Some(Cursor {
@@ -205,7 +208,11 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
     };
     Ok(match cursor.section() {
         Section::Start => (
-            encode(machine.with(|view| view.arrival(leaving)).map_err(from_storage)?),
+            encode(
+                machine
+                    .with(|view| view.prepare_step(leaving))
+                    .map_err(from_storage)?,
+            ),
             at(Section::Messages, 0),
         ),
         Section::Messages => match leaving
@@ -226,7 +233,7 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
         Section::MessageIds => {
             let mut key = cursor.key.as_deref().map(<[u8]>::to_vec);
             let commands = machine
-                .with(|view| leaving.ids(view, IdMark::default(), &mut key, READ_BYTES))
+                .with(|view| leaving.msg_ids(view, IdMark::default(), &mut key, READ_BYTES))
                 .map_err(from_storage)?;
             match key {
                 Some(key) => (
@@ -268,7 +275,11 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
         Section::End => {
             let marks = machine.with(|view| leaving.marks(view)).map_err(from_storage)?;
             (
-                encode(marks.into_iter().chain(machine.with(|view| leaving.settle(view)))),
+                encode(
+                    marks
+                        .into_iter()
+                        .chain(machine.with(|view| leaving.verify_step(view))),
+                ),
                 None,
             )
         }

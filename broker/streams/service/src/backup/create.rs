@@ -14,20 +14,20 @@ use super::{Backups, Operation, RETRY_DELAY, RETRY_TIMEOUT, retry};
 use crate::command::{Command, Step, Summary};
 use crate::config::{MAX_SEQ, StreamConfig};
 use crate::error::Error;
-use crate::meta::Placed;
+use crate::meta::StreamRecord;
 use crate::proposer::Leader;
 use crate::types::StreamSummary;
-use crate::{LEVEL, Streams};
+use crate::{FORMAT_VERSION, Streams};
 use mainstem_streams_state::backup::{BackupError, Encoder, Header, Kind, may_export};
 
-const DESCRIBED_AT_ONCE: usize = 1024;
+const DESCRIBE_BATCH_SIZE: usize = 1024;
 
 /// An archive that is being produced. Dropping it releases the snapshots.
 pub struct Backup {
     operation: Operation,
     /// The node that holds each group's snapshot.
     holders: BTreeMap<u32, u64>,
-    remaining: VecDeque<Arc<Placed>>,
+    remaining: VecDeque<Arc<StreamRecord>>,
     states: HashMap<u64, StreamState>,
     with_consumers: bool,
     /// Read position within the first remaining stream.
@@ -49,19 +49,19 @@ impl Backups {
         service.look_up(account, name).await?;
         let find = || {
             self.meta
-                .with(|names| names.find(account, name))
+                .with(|catalog| catalog.find(account, name))
                 .ok_or(Error::StreamNotFound)
         };
         retry(|| async {
             let (mut backup, group) = (Backup::new(&service, with_consumers).await?, find()?.group);
             backup.holders.insert(group, backup.capture(group, false).await?);
             service.barrier().await?;
-            let placed = Some(find()?)
-                .filter(|placed| placed.group == group)
+            let record = Some(find()?)
+                .filter(|record| record.group == group)
                 .ok_or(Error::NotAvailable)?;
-            backup.remaining.push_back(Arc::clone(&placed));
-            backup.write_manifest(false, placed.id.0 + 1).await?;
-            let state = backup.states.get(&placed.id.0).ok_or(Error::NotAvailable)?;
+            backup.remaining.push_back(Arc::clone(&record));
+            backup.write_manifest(false, record.id.0 + 1).await?;
+            let state = backup.states.get(&record.id.0).ok_or(Error::NotAvailable)?;
             let summary = StreamSummary {
                 msgs: state.messages,
                 bytes: state.bytes,
@@ -73,7 +73,7 @@ impl Backups {
                 num_deleted: state.deleted,
                 consumers: state.consumers as usize,
             };
-            Ok::<_, BackupError>((backup, Arc::clone(&placed.config), summary))
+            Ok::<_, BackupError>((backup, Arc::clone(&record.config), summary))
         })
         .await
     }
@@ -90,9 +90,9 @@ impl Backups {
         let mut deadline = None;
         let streams = loop {
             retry(|| service.barrier()).await?;
-            groups.retain(|group| self.lanes.knows(*group));
+            groups.retain(|group| self.replicas.knows(*group));
             self.meta
-                .with(|names| groups.extend(names.all().map(|placed| placed.group)));
+                .with(|catalog| groups.extend(catalog.all().map(|record| record.group)));
             // A rehearsal finds unavailable groups before any is paused, and writes out most dirty rows.
             let rehearsals = groups
                 .difference(&skipped)
@@ -101,21 +101,22 @@ impl Backups {
             for (group, error) in join_all(rehearsals).await.into_iter().flatten() {
                 match self
                     .meta
-                    .with(|names| names.all().find(|placed| placed.group == group).cloned())
+                    .with(|catalog| catalog.all().find(|record| record.group == group).cloned())
                 {
                     None => drop(groups.remove(&group)),
                     Some(_) if skips_unavailable => drop(skipped.insert(group)),
-                    Some(placed) => {
+                    Some(record) => {
                         return Err(BackupError::Failed(format!(
                             "{}; --skip-unavailable omits such streams",
-                            unreadable(&placed, &error)
+                            unreadable(&record, &error)
                         )));
                     }
                 }
             }
-            let is_covered =
-                |placed: &Arc<Placed>| groups.contains(&placed.group) || skipped.contains(&placed.group);
-            match backup.cut(&(&groups - &skipped)).await {
+            let is_covered = |record: &Arc<StreamRecord>| {
+                groups.contains(&record.group) || skipped.contains(&record.group)
+            };
+            match backup.consistent_cut(&(&groups - &skipped)).await {
                 Some(streams) if streams.iter().all(is_covered) => break streams,
                 _ if Instant::now() < *deadline.get_or_insert(Instant::now() + RETRY_TIMEOUT) => {
                     sleep(RETRY_DELAY).await
@@ -128,13 +129,13 @@ impl Backups {
             }
         };
         let mut warnings = Vec::new();
-        for placed in streams {
-            match skipped.contains(&placed.group) {
+        for record in streams {
+            match skipped.contains(&record.group) {
                 true => warnings.push(format!(
                     "stream {:?} of account {:?} is unavailable and was skipped",
-                    placed.config.name, placed.account
+                    record.config.name, record.account
                 )),
-                false => backup.remaining.push_back(placed),
+                false => backup.remaining.push_back(record),
             }
         }
         backup.write_manifest(true, self.meta.next_id()).await?;
@@ -142,10 +143,10 @@ impl Backups {
     }
 }
 
-fn unreadable(placed: &Placed, error: &BackupError) -> String {
+fn unreadable(record: &StreamRecord, error: &BackupError) -> String {
     format!(
         "cannot read stream {:?} of account {:?}: {error}",
-        placed.config.name, placed.account
+        record.config.name, record.account
     )
 }
 
@@ -165,13 +166,13 @@ impl Backup {
     /// Returns the node that holds the snapshot.
     async fn capture(&self, group: u32, pauses: bool) -> Result<u64, BackupError> {
         let streams = &self.operation.streams;
-        let _ = tokio::time::timeout(RETRY_DELAY * 10, streams.lanes.wait_for_leader(group)).await;
-        let node = match streams.lanes.leader(group) {
-            Leader::Here => streams.node_id(),
-            Leader::There(node) => node,
-            Leader::Nobody => return Err(Error::NotAvailable.into()),
+        let _ = tokio::time::timeout(RETRY_DELAY * 10, streams.replicas.wait_for_leader(group)).await;
+        let node = match streams.replicas.leader(group) {
+            Leader::Local => streams.node_id(),
+            Leader::Remote(node) => node,
+            Leader::Unknown => return Err(Error::NotAvailable.into()),
         };
-        let captured = self.operation.ask(node, group, Action::Capture(pauses)).await;
+        let captured = self.operation.send(node, group, Action::Capture(pauses)).await;
         if let (Err(_), Some(peers)) = (&captured, &streams.peers) {
             peers.forget_leader(group, node);
         }
@@ -184,7 +185,7 @@ impl Backup {
 
     /// Takes the snapshots, reads the metadata, and confirms that no group has changed since. All snapshots were then current at
     /// the instant of that read. Pausing only makes this likely, so consistency depends on no timeout.
-    async fn cut(&mut self, groups: &BTreeSet<u32>) -> Option<Vec<Arc<Placed>>> {
+    async fn consistent_cut(&mut self, groups: &BTreeSet<u32>) -> Option<Vec<Arc<StreamRecord>>> {
         let captures: Vec<_> = groups.iter().map(|group| self.capture(*group, true)).collect();
         let nodes = join_all(captures).await;
         self.holders = groups
@@ -194,11 +195,11 @@ impl Backup {
             .collect();
         let streams = &self.operation.streams;
         let is_current = self.holders.len() == groups.len() && streams.barrier().await.is_ok();
-        let all = streams.meta.with(|names| names.all().cloned().collect());
+        let all = streams.meta.with(|catalog| catalog.all().cloned().collect());
         let confirmations: Vec<_> = self
             .holders
             .iter()
-            .map(|(group, node)| self.operation.ask(*node, *group, Action::Confirm(Empty {})))
+            .map(|(group, node)| self.operation.send(*node, *group, Action::Confirm(Empty {})))
             .collect();
         (join_all(confirmations).await.iter().all(Result::is_ok) && is_current).then_some(all)
     }
@@ -209,27 +210,27 @@ impl Backup {
             let ids: Vec<_> = self
                 .remaining
                 .iter()
-                .filter(|placed| placed.group == group)
-                .map(|placed| placed.id.0)
+                .filter(|record| record.group == group)
+                .map(|record| record.id.0)
                 .collect();
-            for ids in ids.chunks(DESCRIBED_AT_ONCE) {
+            for ids in ids.chunks(DESCRIBE_BATCH_SIZE) {
                 let described = retry(|| {
                     self.operation
-                        .ask(node, group, Action::Describe(StreamIds { ids: ids.to_vec() }))
+                        .send(node, group, Action::Describe(StreamIds { ids: ids.to_vec() }))
                 })
                 .await?;
                 self.states.extend(described.states);
             }
         }
         let header = Header {
-            format: LEVEL,
+            format: FORMAT_VERSION,
             is_cluster,
             taken_ns,
             next_stream_id,
             moves: self
                 .remaining
                 .iter()
-                .map(|placed| placed.moves.begun)
+                .map(|record| record.moves.last_move_id)
                 .max()
                 .unwrap_or(0),
             streams: self.remaining.len() as u64,
@@ -238,13 +239,13 @@ impl Backup {
         };
         let encoder = self.encoder.insert(Encoder::new());
         encoder.push(Kind::Header, &header.encode_to_vec());
-        for placed in &self.remaining {
+        for record in &self.remaining {
             let mut config = Vec::new();
-            placed.config.encode(&mut config);
+            record.config.encode(&mut config);
             let entry = ManifestEntry {
-                id: placed.id.0,
-                account: placed.account.to_string(),
-                created_ns: placed.created_ns,
+                id: record.id.0,
+                account: record.account.to_string(),
+                created_ns: record.created_ns,
                 config: config.into(),
             };
             encoder.push(Kind::Manifest, &entry.encode_to_vec());
@@ -255,27 +256,27 @@ impl Backup {
     /// The next bytes of the archive, possibly none yet; `None` after its end. Fails before a message that `reader` is denied.
     #[crate::boxed]
     pub async fn read(&mut self, reader: &Reader) -> Result<Option<Vec<u8>>, BackupError> {
-        let (Some(placed), Some(encoder)) = (self.remaining.front(), &mut self.encoder) else {
+        let (Some(record), Some(encoder)) = (self.remaining.front(), &mut self.encoder) else {
             return Ok(self.encoder.take().map(Encoder::finish));
         };
         match self
             .holders
-            .get(&placed.group)
-            .filter(|_| self.states.contains_key(&placed.id.0))
+            .get(&record.group)
+            .filter(|_| self.states.contains_key(&record.id.0))
         {
             Some(&node) => {
                 let start = Cursor {
-                    stream: placed.id.0,
+                    stream: record.id.0,
                     with_consumers: self.with_consumers,
                     ..Cursor::default()
                 };
                 let cursor = self.cursor.clone().unwrap_or(start);
                 let read = retry(|| {
                     self.operation
-                        .ask(node, placed.group, Action::Read(cursor.clone()))
+                        .send(node, record.group, Action::Read(cursor.clone()))
                 })
                 .await;
-                let response = read.map_err(|error| BackupError::Failed(unreadable(placed, &error)))?;
+                let response = read.map_err(|error| BackupError::Failed(unreadable(record, &error)))?;
                 for command in &response.commands {
                     if reader.is_restricted() && !may_export(reader, command) {
                         return Err(BackupError::Denied);
@@ -284,7 +285,7 @@ impl Backup {
                 }
                 self.cursor = response.next;
             }
-            None => write_empty(encoder, placed),
+            None => write_empty(encoder, record),
         }
         if self.cursor.is_none() {
             self.remaining.pop_front();
@@ -294,19 +295,19 @@ impl Backup {
 }
 
 /// Archives a stream that was still being created as empty: it has a metadata record, but no data in its group yet.
-fn write_empty(encoder: &mut Encoder, placed: &Placed) {
+fn write_empty(encoder: &mut Encoder, record: &StreamRecord) {
     let (first_seq, config) = (
-        placed.config.first_seq.clamp(1, MAX_SEQ),
-        StreamConfig::clone(&placed.config),
+        record.config.first_seq.clamp(1, MAX_SEQ),
+        StreamConfig::clone(&record.config),
     );
     for step in [
-        Step::Arrive {
-            account: Box::from(&*placed.account),
-            created_ns: placed.created_ns,
+        Step::Prepare {
+            account: Box::from(&*record.account),
+            created_ns: record.created_ns,
             first_seq,
             config: config.clone(),
         },
-        Step::Settle {
+        Step::Verify {
             summary: Summary {
                 first_seq,
                 last_seq: first_seq - 1,
@@ -317,7 +318,7 @@ fn write_empty(encoder: &mut Encoder, placed: &Placed) {
     ] {
         let mut command = Vec::new();
         Command::Moving {
-            stream: placed.id,
+            stream: record.id,
             number: 0,
             step,
         }
@@ -334,7 +335,7 @@ impl Drop for Backup {
             self.operation.runtime.spawn(async move {
                 streams
                     .backups
-                    .ask_backup(node, id, 0, Action::Release(Empty {}))
+                    .call_backup(node, id, 0, Action::Release(Empty {}))
                     .await
                     .is_ok()
             });

@@ -7,13 +7,13 @@ use mainstem_record::Record;
 
 use super::retry;
 use crate::Streams;
-use crate::command::{Command, Marker, MarkerKind, Outcome, Step, Summary, TakeIn, Writer};
+use crate::command::{Command, Marker, MarkerKind, MovedMessage, Outcome, Step, Summary, Writer};
 use crate::config::{ConsumerConfig, MAX_SEQ, StreamConfig};
 use crate::error::Error;
 use crate::keys::consumer::ConsumerRow;
-use crate::keys::ledger::Ledger;
+use crate::keys::transaction_state::TransactionState;
 use crate::machine::Commands;
-use crate::meta::Placed;
+use crate::meta::StreamRecord;
 use crate::metadata::replication::is_managed;
 use mainstem_streams_state::backup::BackupError;
 
@@ -42,7 +42,7 @@ pub trait Permissions: Sync {
 
 pub(super) struct Loader {
     streams: Arc<Streams>,
-    placed: Arc<Placed>,
+    placed: Arc<StreamRecord>,
     /// When a client restores a single stream, its archived configuration. An operator's cluster restore has none, and is exempt
     /// from the checks that data of an earlier release or another configuration might fail.
     original: Option<Arc<StreamConfig>>,
@@ -64,12 +64,12 @@ pub(super) struct Loader {
 impl Loader {
     pub(super) fn new(
         streams: Arc<Streams>,
-        placed: Arc<Placed>,
+        record: Arc<StreamRecord>,
         original: Option<Arc<StreamConfig>>,
     ) -> Self {
         Self {
             streams,
-            placed,
+            placed: record,
             original,
             batch: Commands::default(),
             batch_gap: 0,
@@ -86,7 +86,7 @@ impl Loader {
         }
     }
 
-    pub(super) async fn message(&mut self, taken: TakeIn<'_>) -> Result<(), BackupError> {
+    pub(super) async fn message(&mut self, taken: MovedMessage<'_>) -> Result<(), BackupError> {
         self.check_time(taken.timestamp_ns)?;
         if let Record::Batch(batch) = taken.record {
             self.require(
@@ -97,8 +97,8 @@ impl Loader {
         self.skip_to(taken.seq - 1).await?;
         let before = self.batch.bytes.len();
         self.batch.push(|out| {
-            TakeIn {
-                number: self.placed.moves.came_by,
+            MovedMessage {
+                move_id: self.placed.moves.arrival_move_id,
                 ..taken
             }
             .encode(self.placed.id, out)
@@ -115,7 +115,7 @@ impl Loader {
         permissions: &dyn Permissions,
     ) -> Result<bool, BackupError> {
         match &mut step {
-            Step::Arrive {
+            Step::Prepare {
                 account,
                 config,
                 first_seq,
@@ -130,7 +130,7 @@ impl Loader {
             Step::Skip { up_to } => self.skip_to(*up_to).await?,
             // The original stream has republished these, and nothing proves that they were ever stored.
             Step::Outbox { .. } if self.original.is_some() => return Ok(false),
-            Step::Ids { bucket, .. } => {
+            Step::MsgIds { bucket, .. } => {
                 self.check_time(*bucket)?;
                 self.buckets.insert(*bucket);
                 self.require(
@@ -146,14 +146,14 @@ impl Loader {
                 )?;
             }
             // Only topics have producers.
-            Step::Writer { .. } | Step::Ledger { .. }
+            Step::Writer { .. } | Step::TransactionState { .. }
                 if self.original.is_some() && !is_managed(&self.placed.config) =>
             {
                 return Ok(false);
             }
             Step::Consumer { row, .. } => *row = self.consumer(row, permissions)?.encode().into(),
-            Step::Ledger { row } => {
-                let open = Ledger::decode(row)
+            Step::TransactionState { row } => {
+                let open = TransactionState::decode(row)
                     .map_err(|_| Error::BadRequest)?
                     .open
                     .into_iter();
@@ -165,11 +165,11 @@ impl Loader {
                     })
                     .collect();
             }
-            Step::Settle { summary, .. } => return self.complete(summary.clone()).await.map(|()| true),
+            Step::Verify { summary, .. } => return self.complete(summary.clone()).await.map(|()| true),
             _ => {}
         }
         // A few bytes can remove thousands of messages.
-        self.batch_gap += if matches!(step, Step::Gone { .. }) {
+        self.batch_gap += if matches!(step, Step::Deleted { .. }) {
             PROPOSAL_GAP / 64
         } else {
             0
@@ -200,7 +200,7 @@ impl Loader {
     }
 
     fn consumer(&mut self, row: &[u8], permissions: &dyn Permissions) -> Result<ConsumerRow, BackupError> {
-        let (mut row, Placed { account, config, .. }) = (
+        let (mut row, StreamRecord { account, config, .. }) = (
             ConsumerRow::decode(row).map_err(|_| Error::BadRequest)?,
             &*self.placed,
         );
@@ -286,14 +286,14 @@ impl Loader {
             let mut commands: Vec<_> = self
                 .open_transactions
                 .drain(..)
-                .map(|marker| Command::Mark { stream, marker })
+                .map(|marker| Command::TransactionMarker { stream, marker })
                 .collect();
             commands.push(Command::UpdateStream { stream, config });
             for command in &commands {
                 loop {
                     self.batch.push(|out| command.encode(out));
                     match self.propose().await?.pop() {
-                        Some(Outcome::Partly { .. }) => {}
+                        Some(Outcome::Partial { .. }) => {}
                         Some(Outcome::Done { .. }) => break,
                         _ => return Err(self.mismatch()),
                     }
@@ -314,7 +314,7 @@ impl Loader {
         let (command, before) = (
             Command::Moving {
                 stream: self.placed.id,
-                number: self.placed.moves.came_by,
+                number: self.placed.moves.arrival_move_id,
                 step,
             },
             self.batch.bytes.len(),
@@ -348,11 +348,11 @@ impl Loader {
         let (registry, storage) = (&self.streams.registry, self.placed.config.storage);
         if registry
             .usage(&self.placed.account)
-            .is_over(storage, self.message_bytes)
+            .would_exceed(storage, self.message_bytes)
         {
             return Err(Error::AccountResourcesExceeded);
         }
-        (!registry.node().is_over(storage, self.message_bytes))
+        (!registry.node().would_exceed(storage, self.message_bytes))
             .then_some(())
             .ok_or(Error::InsufficientResources)
     }
@@ -363,13 +363,13 @@ impl Loader {
         let batch = std::mem::take(&mut self.batch);
         self.batch_gap = 0;
         retry(|| async {
-            let entrance = self
+            let ingress = self
                 .streams
-                .lanes
-                .entrance(self.placed.group)
+                .replicas
+                .ingress(self.placed.group)
                 .ok_or(Error::NotAvailable)?;
-            entrance
-                .door
+            ingress
+                .proposals
                 .submit_stored(batch.bytes.clone(), batch.ends.clone())
                 .await
                 .unwrap_or(Err(Error::OutcomeUnknown))
@@ -388,5 +388,5 @@ fn clamp(row: &mut ConsumerRow, last_seq: u64) {
     row.reserved = row.delivered.stream;
     row.pending
         .retain(|pending| (1..=last_seq).contains(&pending.stream_seq));
-    row.given_up.retain(|seq| (1..=last_seq).contains(seq));
+    row.abandoned.retain(|seq| (1..=last_seq).contains(seq));
 }

@@ -23,8 +23,8 @@ use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::meta::{MetaMachine, OperationId};
 use crate::metadata::replication::is_managed;
-use crate::replicas::lanes::Lanes;
-use crate::{Level5, Streams};
+use crate::replica_manager::replica_table::Replicas;
+use crate::{Format5, Streams};
 pub use mainstem_streams_state::backup::{BackupError, Header, Verifier};
 
 /// How long a step is retried: long enough for an election, and for a leader's next reconciliation.
@@ -36,7 +36,7 @@ pub struct Backups {
     /// The owner of this struct.
     service: Weak<Streams>,
     meta: Arc<MetaMachine>,
-    lanes: Arc<Lanes>,
+    replicas: Arc<Replicas>,
     /// Tokens of the operations that this node coordinates.
     running: Mutex<HashSet<u64>>,
     /// Snapshots that this node holds for coordinators, by group.
@@ -46,11 +46,11 @@ pub struct Backups {
 }
 
 impl Backups {
-    pub(crate) fn new(service: &Weak<Streams>, meta: &Arc<MetaMachine>, lanes: &Arc<Lanes>) -> Self {
+    pub(crate) fn new(service: &Weak<Streams>, meta: &Arc<MetaMachine>, replicas: &Arc<Replicas>) -> Self {
         Self {
             service: Weak::clone(service),
             meta: Arc::clone(meta),
-            lanes: Arc::clone(lanes),
+            replicas: Arc::clone(replicas),
             running: Mutex::default(),
             captures: Mutex::default(),
             has_served_managed: AtomicBool::new(false),
@@ -64,7 +64,7 @@ impl Backups {
 
     pub(crate) fn serve_backups(service: &Arc<Streams>) {
         service.serve_call(service, |streams, request: Request| async move {
-            match streams.backups.answer_backup(request).await {
+            match streams.backups.handle_backup_request(request).await {
                 Ok(response) => Some(response),
                 Err(BackupError::Streams(Error::NotAvailable | Error::TooManyRequests)) => None,
                 Err(error) => Some(Response {
@@ -90,7 +90,7 @@ struct Operation {
 
 impl Operation {
     async fn start(streams: &Arc<Streams>) -> Result<Self, BackupError> {
-        streams.backups.backup_level().await?;
+        streams.backups.require_backup_format().await?;
         let id = OperationId {
             node: streams.node_id(),
             token: RandomState::new().hash_one(streams.wall_ns()),
@@ -103,10 +103,10 @@ impl Operation {
         })
     }
 
-    async fn ask(&self, node: u64, group: u32, action: Action) -> Result<Response, BackupError> {
+    async fn send(&self, node: u64, group: u32, action: Action) -> Result<Response, BackupError> {
         self.streams
             .backups
-            .ask_backup(node, self.id, group, action)
+            .call_backup(node, self.id, group, action)
             .await
     }
 }
@@ -134,13 +134,13 @@ async fn retry<T, E: Into<BackupError>, F: Future<Output = Result<T, E>>>(
 }
 
 impl Backups {
-    async fn backup_level(&self) -> Result<Level5, BackupError> {
-        self.service()?.level_5().await?.ok_or_else(|| {
+    async fn require_backup_format(&self) -> Result<Format5, BackupError> {
+        self.service()?.require_format_5().await?.ok_or_else(|| {
             BackupError::failed("all nodes must support format version 5: finish the upgrade first")
         })
     }
 
-    async fn ask_backup(
+    async fn call_backup(
         &self,
         node: u64,
         id: OperationId,
@@ -154,15 +154,15 @@ impl Backups {
             action: Some(action),
         };
         match node == self.service()?.node_id() {
-            true => self.answer_backup(request).await,
-            false => self.ask_backup_peer(node, &request).await,
+            true => self.handle_backup_request(request).await,
+            false => self.call_backup_peer(node, &request).await,
         }
     }
 
-    async fn ask_backup_peer(&self, node: u64, request: &Request) -> Result<Response, BackupError> {
+    async fn call_backup_peer(&self, node: u64, request: &Request) -> Result<Response, BackupError> {
         let response = self
             .service()?
-            .call(self.backup_level().await?.into(), node, request)
+            .call(self.require_backup_format().await?.into(), node, request)
             .await?;
         match response.error.is_empty() {
             true => Ok(response),
@@ -171,7 +171,7 @@ impl Backups {
     }
 
     #[crate::boxed]
-    async fn answer_backup(&self, request: Request) -> Result<Response, BackupError> {
+    async fn handle_backup_request(&self, request: Request) -> Result<Response, BackupError> {
         let id = OperationId {
             node: request.node,
             token: request.token,
@@ -210,7 +210,7 @@ impl Backups {
             group: 0,
             action: Some(Action::CheckRunning(Empty {})),
         };
-        retry(|| self.ask_backup_peer(id.node, &request)).await.is_ok()
+        retry(|| self.call_backup_peer(id.node, &request)).await.is_ok()
     }
 
     fn check_restorable(&self) -> Result<(), BackupError> {
@@ -220,11 +220,11 @@ impl Backups {
             ));
         }
         // Retryable: leaders soon remove the data of an earlier attempt.
-        match self.lanes.any(|lane| {
-            lane.leads()
-                && lane
+        match self.replicas.any(|replica| {
+            replica.is_leader()
+                && replica
                     .machine
-                    .with(|view| view.streams().any(|stream| stream.is_here()))
+                    .with(|view| view.streams().any(|stream| stream.is_resident()))
         }) {
             true => Err(Error::NotAvailable.into()),
             false => Ok(()),

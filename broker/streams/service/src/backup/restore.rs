@@ -14,10 +14,10 @@ use crate::Streams;
 use crate::command::{Command, Step};
 use crate::config::StreamConfig;
 use crate::error::Error;
-use crate::meta::{MetaCommand, Moves, Placed, RestoreCommand, Staged};
+use crate::events::Advisory;
+use crate::meta::{MetaCommand, Moves, RestoreCommand, Staged, StreamRecord};
 use crate::metadata::enforce::ROUTE_STREAMS;
 use crate::metadata::replication::fit_replicas;
-use crate::outlet::Advisory;
 use crate::types::StreamInfo;
 use mainstem_streams_state::backup::{BackupError, Header, Item, Verifier};
 
@@ -41,7 +41,7 @@ struct Staging {
     original: Option<Arc<StreamConfig>>,
     /// The move number under which the streams arrive.
     number: u64,
-    staged: Vec<Arc<Placed>>,
+    staged: Vec<Arc<StreamRecord>>,
     loaded: usize,
     loader: Option<Loader>,
     warnings: Vec<String>,
@@ -59,9 +59,10 @@ impl Backups {
         service.prepare_config(account, &mut config, false).await?;
         service.controller.await_nodes(&config).await;
         service.barrier().await?;
-        self.meta.with(|names| names.check_new(account, &config, -1))?;
+        self.meta
+            .with(|catalog| catalog.check_new(account, &config, -1))?;
         service.controller.check_placement(&config)?;
-        service.check_room(account, &config, 0)?;
+        service.check_capacity(account, &config, 0)?;
         Restore::start(&service, Some((account.into(), Arc::new(config)))).await
     }
 
@@ -76,10 +77,10 @@ impl Backups {
     /// record.
     #[crate::boxed]
     pub(crate) async fn discard_abandoned_restores(&self, group: u32) {
-        let owners: BTreeSet<_> = self.meta.with(|names| {
-            names
+        let owners: BTreeSet<_> = self.meta.with(|catalog| {
+            catalog
                 .staged()
-                .filter(|staged| staged.placed.group == group)
+                .filter(|staged| staged.record.group == group)
                 .map(|staged| staged.owner)
                 .collect()
         });
@@ -97,27 +98,27 @@ impl Backups {
 
     async fn change_restore(&self, command: RestoreCommand) -> Result<(), Error> {
         self.service()?
-            .change_names(&MetaCommand::Restore(command))
+            .change_metadata(&MetaCommand::Restore(command))
             .await
             .map(drop)
     }
 
-    fn is_published(&self, staged: &Placed) -> bool {
-        self.meta.with(|names| names.get(staged.id).is_some())
+    fn is_published(&self, staged: &StreamRecord) -> bool {
+        self.meta.with(|catalog| catalog.get(staged.id).is_some())
     }
 
     /// Removes the data of streams that are no longer staged, unless they were published.
-    async fn remove_unpublished(&self, streams: &[Arc<Placed>]) -> Result<(), Error> {
+    async fn remove_unpublished(&self, streams: &[Arc<StreamRecord>]) -> Result<(), Error> {
         self.service()?.barrier().await?;
-        for placed in streams {
-            if !self.is_published(placed)
-                && let Some(entrance) = self.lanes.entrance(placed.group)
+        for record in streams {
+            if !self.is_published(record)
+                && let Some(ingress) = self.replicas.ingress(record.group)
             {
-                entrance
-                    .door
+                ingress
+                    .proposals
                     .call(&Command::Moving {
-                        stream: placed.id,
-                        number: placed.moves.came_by,
+                        stream: record.id,
+                        number: record.moves.arrival_move_id,
                         step: Step::Forget,
                     })
                     .await?;
@@ -157,7 +158,7 @@ impl Restore {
         while let Some(item) = self.verifier.next_item()? {
             match item {
                 Item::Header(header) => staging.begin(header).await?,
-                Item::Stream(placed) => staging.stage(placed, permissions).await?,
+                Item::Stream(record) => staging.stage(record, permissions).await?,
                 Item::Message { subject, headers, .. }
                     if staging.target.is_some() && !permissions.allows_message(subject, headers) =>
                 {
@@ -166,7 +167,7 @@ impl Restore {
                         "permission denied for a message on {subject:?}"
                     )));
                 }
-                Item::Message { taken, .. } => staging.loader()?.message(taken).await?,
+                Item::Message { message: taken, .. } => staging.loader()?.message(taken).await?,
                 Item::Step(step) => {
                     if staging.loader()?.step(*step, permissions).await? {
                         (staging.loader, staging.loaded) = (None, staging.loaded + 1);
@@ -187,23 +188,23 @@ impl Restore {
             std::mem::take(&mut self.staging.staged),
         );
         let mut enforced = Vec::new();
-        for placed in &published {
-            streams.outlet.advisory(
-                &placed.account,
+        for record in &published {
+            streams.events.advisory(
+                &record.account,
                 Advisory::StreamCreated {
-                    stream: Arc::from(&*placed.config.name),
+                    stream: Arc::from(&*record.config.name),
                 },
             );
-            if enforced.is_empty() || ROUTE_STREAMS.contains(&&*placed.config.name) {
-                enforced.push(streams.enforce(placed.id, Instant::now()));
+            if enforced.is_empty() || ROUTE_STREAMS.contains(&&*record.config.name) {
+                enforced.push(streams.enforce(record.id, Instant::now()));
             }
         }
         join_all(enforced).await;
         let mut stream = None;
-        if let Some(placed) = published.first() {
-            streams.spread(placed.id).await;
+        if let Some(record) = published.first() {
+            streams.propagate(record.id).await;
             if self.staging.target.is_some() {
-                stream = Some(retry(|| streams.describe_at_leader(placed)).await?);
+                stream = Some(retry(|| streams.describe_at_leader(record)).await?);
             }
         }
         Ok(Restored {
@@ -233,14 +234,20 @@ impl Staging {
         let streams = &self.operation.streams;
         self.number = retry(|| async {
             streams.barrier().await?;
-            let earlier: Vec<_> = streams
-                .meta
-                .with(|names| names.staged().map(|staged| Arc::clone(&staged.placed)).collect());
-            let number = header.moves.max(streams.meta.with(|names| names.last_restore)) + 1;
+            let earlier: Vec<_> = streams.meta.with(|catalog| {
+                catalog
+                    .staged()
+                    .map(|staged| Arc::clone(&staged.record))
+                    .collect()
+            });
+            let number = header
+                .moves
+                .max(streams.meta.with(|catalog| catalog.last_restore))
+                + 1;
             streams
                 .backups
                 .change_restore(RestoreCommand::Begin {
-                    number,
+                    move_id: number,
                     next_id: header.next_stream_id,
                 })
                 .await?;
@@ -250,54 +257,58 @@ impl Staging {
         })
         .await?;
         let nodes: Vec<_> = streams
-            .others()
+            .connected_peers()
             .iter()
             .map(|(node, _)| *node)
             .chain([streams.node_id()])
             .collect();
         for node in nodes {
-            retry(|| self.operation.ask(node, 0, Action::CheckEmpty(Empty {}))).await?;
+            retry(|| self.operation.send(node, 0, Action::CheckEmpty(Empty {}))).await?;
         }
         Ok(())
     }
 
-    async fn stage(&mut self, mut placed: Placed, permissions: &dyn Permissions) -> Result<(), BackupError> {
+    async fn stage(
+        &mut self,
+        mut record: StreamRecord,
+        permissions: &dyn Permissions,
+    ) -> Result<(), BackupError> {
         match self.target.clone() {
-            Some((_, config)) if config.name != placed.config.name => {
+            Some((_, config)) if config.name != record.config.name => {
                 return Err(BackupError::failed("stream names do not match"));
             }
             Some((account, config)) => {
-                (placed.account, self.original) =
-                    (account, Some(std::mem::replace(&mut placed.config, config)))
+                (record.account, self.original) =
+                    (account, Some(std::mem::replace(&mut record.config, config)))
             }
-            None if permissions.allows_account(&placed.account) => self.fit(&mut placed).await,
+            None if permissions.allows_account(&record.account) => self.adapt_to_cluster(&mut record).await,
             None => {
                 return Err(BackupError::Failed(format!(
                     "restoring account {:?} requires a system account user",
-                    placed.account
+                    record.account
                 )));
             }
         }
         let streams = &self.operation.streams;
-        if !streams.is_enabled(&placed.account) {
+        if !streams.is_enabled(&record.account) {
             return Err(BackupError::Failed(format!(
                 "account {:?} is not configured, or has no streams enabled",
-                placed.account
+                record.account
             )));
         }
-        placed.moves = Moves {
-            begun: self.number,
-            came_by: self.number,
+        record.moves = Moves {
+            last_move_id: self.number,
+            arrival_move_id: self.number,
             to: None,
         };
         let staged = retry(|| async {
-            let group = streams.controller.group_for_new(&placed.config).await?;
+            let group = streams.controller.group_for_new(&record.config).await?;
             let staged = Staged {
                 owner: self.operation.id,
                 keeps_id: self.target.is_none(),
-                placed: Arc::new(Placed {
+                record: Arc::new(StreamRecord {
                     group,
-                    ..placed.clone()
+                    ..record.clone()
                 }),
             };
             streams
@@ -310,11 +321,11 @@ impl Staging {
     }
 
     /// Adapts replicas and placement to this cluster.
-    async fn fit(&mut self, placed: &mut Placed) {
-        let (streams, config) = (&self.operation.streams, Arc::make_mut(&mut placed.config));
+    async fn adapt_to_cluster(&mut self, record: &mut StreamRecord) {
+        let (streams, config) = (&self.operation.streams, Arc::make_mut(&mut record.config));
         let (before, stream) = (
             config.num_replicas,
-            format!("stream {:?} of account {:?}", config.name, placed.account),
+            format!("stream {:?} of account {:?}", config.name, record.account),
         );
         streams.controller.await_nodes(config).await;
         fit_replicas(
@@ -338,11 +349,11 @@ impl Staging {
     }
 
     fn loader(&mut self) -> Result<&mut Loader, Error> {
-        let placed = self.staged.get(self.loaded).ok_or(Error::BadRequest)?;
+        let record = self.staged.get(self.loaded).ok_or(Error::BadRequest)?;
         Ok(self.loader.get_or_insert_with(|| {
             Loader::new(
                 Arc::clone(&self.operation.streams),
-                Arc::clone(placed),
+                Arc::clone(record),
                 self.original.clone(),
             )
         }))
@@ -352,7 +363,10 @@ impl Staging {
         let (streams, Some(first)) = (&self.operation.streams, self.staged.first()) else {
             return Ok(());
         };
-        let _turn = streams.turns.of(&first.account, &first.config.name).await;
+        let _guard = streams
+            .stream_locks
+            .lock(&first.account, &first.config.name)
+            .await;
         let max_streams = streams.registry.usage(&first.account).limits().max_streams;
         let command = RestoreCommand::Publish {
             token: self.operation.id.token,
@@ -364,15 +378,15 @@ impl Staging {
             BackupError::failed("the cluster lost its quorum: check whether the streams exist")
         })?;
         // A repeated command is refused although the first one succeeded.
-        if !streams.meta.with(|names| {
-            names
+        if !streams.meta.with(|catalog| {
+            catalog
                 .get(first.id)
-                .is_some_and(|now| now.moves.came_by == self.number)
+                .is_some_and(|now| now.moves.arrival_move_id == self.number)
         }) {
             outcome?;
         }
         if !streams.is_clustered() {
-            streams.follow_all(|| self.staged.iter().map(|placed| placed.id).collect());
+            streams.sync_streams(|| self.staged.iter().map(|record| record.id).collect());
         }
         Ok(())
     }

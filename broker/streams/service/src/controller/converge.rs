@@ -3,112 +3,114 @@
 use std::collections::BTreeSet;
 
 use mainstem_raft::Membership;
-use mainstem_storage::Kept;
+use mainstem_storage::Durability;
 
 use super::Controller;
-use super::step::{Reach, Step};
+use super::step::{MemberHealth, MembershipStep};
 use crate::meta::{GroupRecord, MetaCommand};
-use crate::replicas::lane::Lane;
+use crate::replica_manager::replica::Replica;
 
 /// The inputs for choosing the next membership step.
-struct Look<'a, C, N> {
+struct Convergence<'a, C, N> {
     target: &'a BTreeSet<u64>,
     members: &'a Membership,
-    reach: Reach<C, N>,
+    health: MemberHealth<C, N>,
 }
 
-impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
+impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Convergence<'_, C, N> {
     /// Returns the next step, or `None` if the group has converged or nothing is possible now.
-    fn step(&self) -> Option<Step> {
+    fn step(&self) -> Option<MembershipStep> {
         let (members, target) = (self.members, self.target);
         if members.is_changing {
             // Complete the joint configuration first. Reverting it would need the same quorums.
-            return Some(Step::SetVoters(members.coming.clone()));
+            return Some(MembershipStep::SetVoters(members.target_voters.clone()));
         }
         let mut missing = target.iter().filter(|id| !members.addresses.contains_key(*id));
-        if let Some(new) = missing.find(|id| (self.reach.is_connected)(**id)) {
-            return Some(Step::Add(*new));
+        if let Some(new) = missing.find(|id| (self.health.is_connected)(**id)) {
+            return Some(MembershipStep::Add(*new));
         }
         let is_ready = |id: &u64| {
-            members.voters.contains(id) || (members.learners.contains(id) && self.reach.is_able(*id))
+            members.voters.contains(id) || (members.learners.contains(id) && self.health.is_ready(*id))
         };
         if *target != members.voters && target.iter().all(is_ready) {
             return self.replace();
         }
         let left_over: BTreeSet<u64> = members.learners.difference(target).copied().collect();
-        (!left_over.is_empty()).then_some(Step::Drop(left_over))
+        (!left_over.is_empty()).then_some(MembershipStep::Drop(left_over))
     }
 
     /// Chooses the step that switches voters, once all target members are ready.
-    fn replace(&self) -> Option<Step> {
+    fn replace(&self) -> Option<MembershipStep> {
         let mut voters = self.target.clone();
-        if !voters.contains(&self.reach.own) {
-            let mut heirs = voters.intersection(&self.members.voters);
-            if let Some(heir) = heirs.find(|id| self.reach.is_able(**id)) {
-                return Some(Step::HandOver(*heir));
+        if !voters.contains(&self.health.own) {
+            let mut successors = voters.intersection(&self.members.voters);
+            if let Some(successor) = successors.find(|id| self.health.is_ready(**id)) {
+                return Some(MembershipStep::HandOver(*successor));
             }
             // Stay a voter for now. A new voter then takes over leadership and completes the change.
-            voters.insert(self.reach.own);
+            voters.insert(self.health.own);
         }
-        let is_safe = self.reach.has_majority(&voters) && self.reach.has_majority(&self.members.voters);
-        (is_safe && voters != self.members.voters).then_some(Step::SetVoters(voters))
+        let is_safe = self.health.has_majority(&voters) && self.health.has_majority(&self.members.voters);
+        (is_safe && voters != self.members.voters).then_some(MembershipStep::SetVoters(voters))
     }
 }
 
 impl Controller {
     /// Takes one step for each group that this node leads and that does not match its record.
     pub(super) async fn converge(&self) {
-        let lanes = self.lanes.all();
-        let leading = lanes.iter().filter(|lane| lane.leads());
-        let steps: Vec<_> = leading.filter(|lane| self.is_due(lane)).collect();
+        let replicas = self.replicas.all();
+        let leading = replicas.iter().filter(|replica| replica.is_leader());
+        let steps: Vec<_> = leading
+            .filter(|replica| self.needs_convergence(replica))
+            .collect();
         if steps.is_empty() || self.refresh().await.is_err() {
             return;
         }
-        futures_util::future::join_all(steps.into_iter().map(|lane| self.converge_lane(lane))).await;
+        futures_util::future::join_all(steps.into_iter().map(|replica| self.converge_group(replica))).await;
     }
 
-    fn is_due(&self, lane: &Lane) -> bool {
+    fn needs_convergence(&self, replica: &Replica) -> bool {
         let record = self
             .meta
-            .with_members(|members| members.group(lane.number()).cloned());
+            .with_members(|members| members.group(replica.number()).cloned());
         record.is_some_and(|record| {
-            self.step(lane, &record).is_some() || begins_otherwise(&record, &lane.group.members())
+            self.step(replica, &record).is_some() || has_stale_founders(&record, &replica.group.members())
         })
     }
 
-    fn step(&self, lane: &Lane, record: &GroupRecord) -> Option<Step> {
-        let look = Look {
+    fn step(&self, replica: &Replica, record: &GroupRecord) -> Option<MembershipStep> {
+        let convergence = Convergence {
             target: &record.members,
-            members: &lane.group.members(),
-            reach: self.reach(&lane.group)?,
+            members: &replica.group.members(),
+            health: self.member_health(&replica.group)?,
         };
-        look.step()
+        convergence.step()
     }
 
     /// Must follow a metadata read barrier: acting on a stale record would undo a newer change.
-    async fn converge_lane(&self, lane: &Lane) {
-        let number = lane.number();
+    async fn converge_group(&self, replica: &Replica) {
+        let number = replica.number();
         let record = self.meta.with_members(|members| members.group(number).cloned());
         let Some(record) = record else { return };
-        let Some(step) = self.step(lane, &record) else {
-            return self.note_founders(&record, &lane.group.members()).await;
+        let Some(step) = self.step(replica, &record) else {
+            return self.record_founders(&record, &replica.group.members()).await;
         };
         tracing::debug!(group = number, ?step, "changing group membership");
-        if let Err(error) = self.take(&lane.group, step).await {
+        if let Err(error) = self.execute_membership_step(&replica.group, step).await {
             tracing::info!(group = number, %error, "group membership change was not confirmed");
         }
     }
 
     /// Records a memory group's current members as its founders. The group is bootstrapped again after all its voters have
     /// restarted, and they may differ from the original ones.
-    async fn note_founders(&self, record: &GroupRecord, members: &Membership) {
-        if !begins_otherwise(record, members) {
+    async fn record_founders(&self, record: &GroupRecord, members: &Membership) {
+        if !has_stale_founders(record, members) {
             return;
         }
         let change = MetaCommand::ChangeGroup {
             from: record.clone(),
             to: GroupRecord {
-                founders: record.members.clone(),
+                initial_voters: record.members.clone(),
                 ..record.clone()
             },
         };
@@ -118,9 +120,9 @@ impl Controller {
     }
 }
 
-fn begins_otherwise(record: &GroupRecord, members: &Membership) -> bool {
+fn has_stale_founders(record: &GroupRecord, members: &Membership) -> bool {
     let is_settled = members.is_committed && !members.is_changing && members.voters == record.members;
-    record.kept == Kept::Memory && is_settled && record.founders != record.members
+    record.durability == Durability::Memory && is_settled && record.initial_voters != record.members
 }
 
 #[cfg(test)]
@@ -139,7 +141,7 @@ mod tests {
         fn new(voters: &BTreeSet<u64>, leader: u64) -> Self {
             let members = Membership {
                 voters: voters.clone(),
-                coming: voters.clone(),
+                target_voters: voters.clone(),
                 addresses: voters.iter().map(|id| (*id, String::new())).collect(),
                 is_committed: true,
                 ..Membership::default()
@@ -147,29 +149,30 @@ mod tests {
             Self { members, leader }
         }
 
-        fn step(&self, target: &BTreeSet<u64>, up: &BTreeSet<u64>) -> Option<Step> {
-            let look = Look {
+        fn step(&self, target: &BTreeSet<u64>, up: &BTreeSet<u64>) -> Option<MembershipStep> {
+            let convergence = Convergence {
                 target,
                 members: &self.members,
-                reach: Reach {
+                health: MemberHealth {
                     own: self.leader,
                     is_connected: |id| up.contains(&id),
-                    is_near: |id| up.contains(&id),
+                    is_caught_up: |id| up.contains(&id),
                 },
             };
-            look.step()
+            convergence.step()
         }
 
-        fn take(&mut self, step: Step, up: &BTreeSet<u64>) {
+        fn apply(&mut self, step: MembershipStep, up: &BTreeSet<u64>) {
             match step {
-                Step::Add(id) => {
+                MembershipStep::Add(id) => {
                     self.members.learners.insert(id);
                     self.members.addresses.insert(id, String::new());
                 }
-                Step::SetVoters(voters) => {
-                    let there = |voters: &BTreeSet<u64>| voters.intersection(up).count() * 2 > voters.len();
+                MembershipStep::SetVoters(voters) => {
+                    let has_quorum =
+                        |voters: &BTreeSet<u64>| voters.intersection(up).count() * 2 > voters.len();
                     assert!(
-                        there(&voters) && there(&self.members.voters),
+                        has_quorum(&voters) && has_quorum(&self.members.voters),
                         "a quorum would be lost"
                     );
                     assert!(voters.contains(&self.leader), "the leader left without an heir");
@@ -177,14 +180,14 @@ mod tests {
                         self.members.addresses.remove(id);
                     }
                     self.members.learners.retain(|id| !voters.contains(id));
-                    self.members.coming.clone_from(&voters);
+                    self.members.target_voters.clone_from(&voters);
                     self.members.voters = voters;
                 }
-                Step::HandOver(to) => {
+                MembershipStep::HandOver(to) => {
                     assert!(self.members.voters.contains(&to) && up.contains(&to));
                     self.leader = to;
                 }
-                Step::Drop(ids) => {
+                MembershipStep::Drop(ids) => {
                     for id in ids {
                         assert!(self.members.learners.remove(&id));
                         self.members.addresses.remove(&id);
@@ -201,51 +204,51 @@ mod tests {
     #[test]
     fn the_only_voter_hands_over_before_it_leaves() {
         let (mut group, target, up) = (Group::new(&set(&[1]), 1), set(&[2]), set(&[1, 2]));
-        let mut taken = Vec::new();
+        let mut steps_taken = Vec::new();
         while let Some(step) = group.step(&target, &up) {
-            taken.push(step.clone());
-            group.take(step, &up);
+            steps_taken.push(step.clone());
+            group.apply(step, &up);
         }
         assert_eq!(
-            taken,
+            steps_taken,
             [
-                Step::Add(2),
-                Step::SetVoters(set(&[1, 2])),
-                Step::HandOver(2),
-                Step::SetVoters(set(&[2]))
+                MembershipStep::Add(2),
+                MembershipStep::SetVoters(set(&[1, 2])),
+                MembershipStep::HandOver(2),
+                MembershipStep::SetVoters(set(&[2]))
             ]
         );
     }
 
     #[test]
-    fn nobody_leaves_before_who_comes_is_there() {
+    fn voter_is_not_replaced_until_its_successor_is_up() {
         let mut group = Group::new(&set(&[1, 2, 3]), 1);
         let target = set(&[1, 2, 4]);
         assert_eq!(group.step(&target, &set(&[1, 2])), None, "4 is not there");
-        group.take(Step::Add(4), &set(&[1, 2, 4]));
+        group.apply(MembershipStep::Add(4), &set(&[1, 2, 4]));
         assert_eq!(group.step(&target, &set(&[1, 2])), None, "4 is gone again");
         assert_eq!(
             group.step(&target, &set(&[1, 2, 4])),
-            Some(Step::SetVoters(target))
+            Some(MembershipStep::SetVoters(target))
         );
     }
 
     #[test]
-    fn a_change_that_was_begun_is_ended() {
+    fn joint_configuration_is_completed_first() {
         let mut group = Group::new(&set(&[1, 2, 3]), 1);
         group.members.is_changing = true;
-        group.members.coming = set(&[1, 2, 4]);
+        group.members.target_voters = set(&[1, 2, 4]);
         let up = set(&[1, 2, 3, 4]);
         assert_eq!(
             group.step(&set(&[1, 2, 3]), &up),
-            Some(Step::SetVoters(set(&[1, 2, 4])))
+            Some(MembershipStep::SetVoters(set(&[1, 2, 4])))
         );
     }
 
     proptest! {
         /// For any old and new members, leader and minority outage, the group converges if it can, and never loses its quorum.
         #[test]
-        fn a_group_becomes_what_its_record_says(
+        fn membership_converges_on_the_record(
             old in proptest::collection::btree_set(0_u64..8, 1..6),
             target in proptest::collection::btree_set(0_u64..8, 1..6),
             down in proptest::collection::btree_set(0_u64..8, 0..3),
@@ -257,7 +260,7 @@ mod tests {
             let mut group = Group::new(&old, leaders[chance % leaders.len()]);
             let mut steps = 0;
             while let Some(step) = group.step(&target, &up) {
-                group.take(step, &up);
+                group.apply(step, &up);
                 steps += 1;
                 prop_assert!(steps < 32, "it does not end: {:?}", group.members);
             }

@@ -7,50 +7,50 @@ use mainstem_raft::Group;
 
 use super::Controller;
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Controller {
     /// Waits until every group in which this node votes has a quorum without it, ignoring groups too small ever to have one. A
     /// voter counts if it is connected and, where this node leads, caught up. Callers need a timeout, since nodes may be down
     /// permanently.
-    pub async fn can_do_without(&self) {
+    pub async fn wait_until_safe_to_stop(&self) {
         let Ok(service) = self.service() else { return };
-        let mut told = false;
+        let mut has_warned = false;
         loop {
             let waiting: Vec<u32> = service
-                .groups_here()
+                .local_groups()
                 .iter()
-                .filter(|group| self.is_needed(group))
+                .filter(|group| self.is_needed_for_quorum(group))
                 .map(|group| group.id().0)
                 .collect();
             if waiting.is_empty() {
                 return;
             }
-            if !std::mem::replace(&mut told, true) {
+            if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(groups = ?waiting, "groups would lose quorum without this node: waiting for other nodes");
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Whether the group would lose its quorum without this node.
-    fn is_needed(&self, group: &Group) -> bool {
-        let Some(reach) = self.reach(group) else {
+    fn is_needed_for_quorum(&self, group: &Group) -> bool {
+        let Some(reach) = self.member_health(group) else {
             return false;
         };
         // Only the leader knows which voters are caught up.
         let leads = group.is_leader();
-        let is_able = |id: u64| (reach.is_connected)(id) && (!leads || (reach.is_near)(id));
-        stands_still(&group.members().voters, reach.own, is_able)
+        let is_available = |id: u64| (reach.is_connected)(id) && (!leads || (reach.is_caught_up)(id));
+        would_lose_quorum(&group.members().voters, reach.own, is_available)
     }
 }
 
-fn stands_still(voters: &BTreeSet<u64>, own: u64, is_able: impl Fn(u64) -> bool) -> bool {
+fn would_lose_quorum(voters: &BTreeSet<u64>, own: u64, is_available: impl Fn(u64) -> bool) -> bool {
     let quorum = voters.len() / 2 + 1;
     let others = || voters.iter().filter(|id| **id != own);
     voters.contains(&own)
         && others().count() >= quorum
-        && others().filter(|id| is_able(**id)).count() < quorum
+        && others().filter(|id| is_available(**id)).count() < quorum
 }
 
 #[cfg(test)]
@@ -58,19 +58,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_waits_for_those_that_can_make_a_quorum() {
+    fn node_is_needed_until_the_others_form_a_quorum() {
         let three = [1, 2, 3].into();
-        assert!(!stands_still(&three, 1, |_| true));
-        assert!(stands_still(&three, 1, |id| id == 2));
-        assert!(!stands_still(&three, 4, |_| false), "it is no voter");
+        assert!(!would_lose_quorum(&three, 1, |_| true));
+        assert!(would_lose_quorum(&three, 1, |id| id == 2));
+        assert!(!would_lose_quorum(&three, 4, |_| false), "it is no voter");
         let five = [1, 2, 3, 4, 5].into();
-        assert!(!stands_still(&five, 1, |id| id < 5));
-        assert!(stands_still(&five, 1, |id| id < 4));
+        assert!(!would_lose_quorum(&five, 1, |id| id < 5));
+        assert!(would_lose_quorum(&five, 1, |id| id < 4));
     }
 
     #[test]
-    fn it_does_not_wait_for_what_can_not_be() {
-        assert!(!stands_still(&[1].into(), 1, |_| false));
-        assert!(!stands_still(&[1, 2].into(), 1, |_| true));
+    fn groups_of_one_or_two_are_not_waited_for() {
+        assert!(!would_lose_quorum(&[1].into(), 1, |_| false));
+        assert!(!would_lose_quorum(&[1, 2].into(), 1, |_| true));
     }
 }

@@ -3,11 +3,11 @@
 mod balance;
 mod converge;
 mod grow;
-mod keeper;
 mod leave;
 pub(crate) mod nodes;
 mod placement;
 mod plan;
+mod reassign;
 mod step;
 pub(crate) mod transfer;
 mod voters;
@@ -18,45 +18,45 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mainstem_raft::Group;
-use mainstem_storage::Kept;
+use mainstem_storage::Durability;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use self::placement::{Beginnings, Pending};
-use self::transfer::Held;
+use self::placement::{MoveAttempts, PendingPlacements};
+use self::transfer::PinnedLeaders;
 use super::Streams;
 use crate::config::StreamConfig;
 use crate::error::Error;
-use crate::meta::{GroupRecord, MetaCommand, MetaMachine, MetaOutcome, NodeRecord, Start};
-use crate::peers::{Answered, Peers, Question};
-use crate::proposer::{Leader, Way};
-use crate::replicas::lanes::Lanes;
-use crate::service::start::Cluster;
+use crate::meta::{GroupRecord, MetaCommand, MetaMachine, MetaOutcome, NodeRecord, StartId};
+use crate::peers::{PeerRequest, PeerResponse, Peers};
+use crate::proposer::{Leader, LeaderRoute};
+use crate::replica_manager::replica_table::Replicas;
+use crate::service::start::ClusterSetup;
 
 /// Interval between controller passes.
-const LOOK: Duration = Duration::from_secs(1);
+const CONTROL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval between leader balancing passes just after startup, so that leadership settles before most clients connect.
-const LEADERS_LOOK: Duration = Duration::from_millis(100);
+const STARTUP_BALANCE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval between attempts to join the cluster.
-const ANNOUNCE: Duration = Duration::from_millis(250);
+const JOIN_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Interval between announcements once the node has joined.
-const ANNOUNCE_AGAIN: Duration = Duration::from_secs(5);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum lag, in entries, at which a follower can take over leadership without stalling publishers.
-pub(crate) const NEAR_ENTRIES: u64 = 64;
+pub(crate) const MAX_CAUGHT_UP_LAG: u64 = 64;
 
 /// Time that a stopping node waits for its leadership transfers.
-const HAND_OVER: Duration = Duration::from_secs(2);
+const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Delay before retrying a failed leadership transfer for balancing.
-const HAND_OVER_PAUSE: Duration = Duration::from_secs(30);
+const BALANCE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Time after startup during which a node counts as new. Joining takes less than a second unless the hosts are overloaded.
-const JOINING: Duration = Duration::from_secs(10);
+const JOIN_PERIOD: Duration = Duration::from_secs(10);
 
 /// Manages the cluster's membership, the placement of replicas and streams, and the balance of leaders. Every node runs one; only the
 /// one on the metadata leader reassigns groups.
@@ -65,13 +65,13 @@ pub struct Controller {
     service: Weak<Streams>,
     meta: Arc<MetaMachine>,
     meta_group: Arc<Group>,
-    meta_way: Arc<Way>,
-    lanes: Arc<Lanes>,
+    meta_route: Arc<LeaderRoute>,
+    replicas: Arc<Replicas>,
     /// `None` on a standalone node.
     peers: Option<Arc<Peers>>,
-    pub(crate) pending: Pending,
+    pub(crate) pending: PendingPlacements,
     /// Groups whose leadership is pinned after a requested transfer.
-    held: Held,
+    held: PinnedLeaders,
     began: Instant,
     /// Peers know of a later start of this node than its data directory records.
     is_rolled_back: AtomicBool,
@@ -84,19 +84,19 @@ impl Controller {
         service: &Weak<Streams>,
         meta: &Arc<MetaMachine>,
         meta_group: &Arc<Group>,
-        meta_way: &Arc<Way>,
-        lanes: &Arc<Lanes>,
+        meta_route: &Arc<LeaderRoute>,
+        replicas: &Arc<Replicas>,
         peers: Option<Arc<Peers>>,
     ) -> Self {
         Self {
             service: Weak::clone(service),
             meta: Arc::clone(meta),
             meta_group: Arc::clone(meta_group),
-            meta_way: Arc::clone(meta_way),
-            lanes: Arc::clone(lanes),
+            meta_route: Arc::clone(meta_route),
+            replicas: Arc::clone(replicas),
             peers,
-            pending: Pending::default(),
-            held: Held::default(),
+            pending: PendingPlacements::default(),
+            held: PinnedLeaders::default(),
             began: Instant::now(),
             is_rolled_back: AtomicBool::new(false),
             tasks: Mutex::default(),
@@ -104,7 +104,7 @@ impl Controller {
     }
 
     /// Spawns the controller's tasks on a cluster node. `is_announced`: the cluster has recorded this start.
-    pub(crate) fn start(service: &Arc<Streams>, cluster: &Cluster, is_announced: bool) {
+    pub(crate) fn start(service: &Arc<Streams>, cluster: &ClusterSetup, is_announced: bool) {
         let own = NodeRecord {
             id: cluster.transport.node_id(),
             name: cluster.name.clone(),
@@ -114,10 +114,10 @@ impl Controller {
         let weak = || Arc::downgrade(service);
         let mut tasks = vec![
             tokio::spawn(announce(weak(), own, cluster.start, is_announced)),
-            tokio::spawn(steward(weak(), cluster.groups_per_node)),
-            tokio::spawn(learn_leaders(weak())),
+            tokio::spawn(run_controller(weak(), cluster.groups_per_node)),
+            tokio::spawn(track_remote_leaders(weak())),
         ];
-        if service.node_id() == grow::ALONE {
+        if service.node_id() == grow::STANDALONE_NODE_ID {
             tasks.push(tokio::spawn(grow::adopt_groups(
                 weak(),
                 service.standalone_groups(),
@@ -142,7 +142,7 @@ impl Controller {
     }
 
     async fn change_names(&self, command: &MetaCommand) -> MetaOutcome {
-        self.service()?.change_names(command).await
+        self.service()?.change_metadata(command).await
     }
 
     async fn refresh(&self) -> Result<(), Error> {
@@ -155,7 +155,7 @@ impl Controller {
 
     /// Whether this node started so recently that it or its peers may still be joining the cluster.
     pub(crate) fn is_young(&self) -> bool {
-        self.began.elapsed() < JOINING
+        self.began.elapsed() < JOIN_PERIOD
     }
 
     /// Whether the data directory is older than the cluster last knew it. Such a node must not participate.
@@ -172,49 +172,52 @@ impl Controller {
     }
 
     /// Returns the groups that should exist but do not yet.
-    fn missing_groups(&self, groups_per_node: usize) -> Vec<plan::Wanted> {
+    fn missing_groups(&self, groups_per_node: usize) -> Vec<plan::PlannedGroup> {
         self.meta
             .with_members(|members| plan::missing(members, groups_per_node))
     }
 
     /// Handles a node's join request. Only the metadata leader can accept it.
-    pub(crate) async fn take_in(&self, node: NodeRecord) -> Answered<u64> {
-        if self.meta_way.leader() != Leader::Here {
-            return Answered::NotLeader;
+    pub(crate) async fn handle_join(&self, node: NodeRecord) -> PeerResponse<u64> {
+        if self.meta_route.leader() != Leader::Local {
+            return PeerResponse::NotLeader;
         }
         let id = node.id;
         let is_known = self.meta.with_members(|members| {
-            members.is_there(id) && members.node(id).is_some_and(|known| **known == node)
+            members.is_member(id) && members.node(id).is_some_and(|known| **known == node)
         });
         if is_known {
-            return Answered::Done(id);
+            return PeerResponse::Done(id);
         }
         let Ok(service) = self.service() else {
-            return Answered::NotLeader;
+            return PeerResponse::NotLeader;
         };
-        match service.propose_names(MetaCommand::PutNode(node).encode()).await {
-            Answered::Done(_) => Answered::Done(id),
-            Answered::Refused(error) => Answered::Refused(error),
-            Answered::NotLeader => Answered::NotLeader,
-            Answered::Unknown => Answered::Unknown,
+        match service
+            .propose_metadata(MetaCommand::PutNode(node).encode())
+            .await
+        {
+            PeerResponse::Done(_) => PeerResponse::Done(id),
+            PeerResponse::Refused(error) => PeerResponse::Refused(error),
+            PeerResponse::NotLeader => PeerResponse::NotLeader,
+            PeerResponse::Unknown => PeerResponse::Unknown,
         }
     }
 
     /// Announces this node to the metadata leader. Returns true if it was refused because it has been removed.
-    async fn is_refused(&self, own: &NodeRecord) -> bool {
+    async fn is_join_refused(&self, own: &NodeRecord) -> bool {
         let Some(peers) = &self.peers else { return false };
-        let mut answered = self.take_in(own.clone()).await;
+        let mut response = self.handle_join(own.clone()).await;
         for peer in peers.transport().peers() {
-            if answered != Answered::NotLeader {
+            if response != PeerResponse::NotLeader {
                 break;
             }
-            answered = peers.ask(peer.id, &Question::Join(own.clone())).await;
+            response = peers.request(peer.id, &PeerRequest::Join(own.clone())).await;
         }
-        answered == Answered::Refused(Error::NodeGone)
+        response == PeerResponse::Refused(Error::NodeGone)
     }
 
     /// Records this start of the node in the metadata group. Returns true if it was recorded or permanently refused.
-    async fn tell_start(&self, node: u64, start: Start) -> bool {
+    async fn record_start(&self, node: u64, start: StartId) -> bool {
         match self.change_names(&MetaCommand::Started { node, start }).await {
             Ok(_) => true,
             Err(Error::NodeRolledBack) => {
@@ -227,74 +230,81 @@ impl Controller {
 
     /// Runs one controller pass on the metadata leader: adjusts the metadata voters, reassigns replicas, creates missing groups
     /// and moves misplaced streams.
-    async fn look_after(&self, groups_per_node: usize, moves: &mut Beginnings) -> Result<(), Error> {
-        if self.meta_way.leader() != Leader::Here {
+    async fn reconcile_cluster(&self, groups_per_node: usize, moves: &mut MoveAttempts) -> Result<(), Error> {
+        if self.meta_route.leader() != Leader::Local {
             return Ok(());
         }
         self.replace_nodes().await?;
-        self.look_after_names().await;
-        if self.look_after_members().await? {
+        self.adjust_metadata_members().await;
+        if self.reassign_replicas().await? {
             return Ok(());
         }
-        for plan::Wanted { kept, members } in self.missing_groups(groups_per_node) {
-            self.add_group(kept, members).await?;
+        for plan::PlannedGroup { durability, members } in self.missing_groups(groups_per_node) {
+            self.add_group(durability, members).await?;
         }
         self.begin_moves(moves).await?;
         self.spread_over_zones().await
     }
 
-    async fn add_group(&self, kept: Kept, members: BTreeSet<u64>) -> Result<u32, Error> {
+    async fn add_group(&self, durability: Durability, members: BTreeSet<u64>) -> Result<u32, Error> {
         let id = self.meta.with_members(|members| members.next_group());
-        self.change_names(&MetaCommand::AddGroup(GroupRecord::new(id, kept, members)))
+        self.change_names(&MetaCommand::AddGroup(GroupRecord::new(id, durability, members)))
             .await?;
         Ok(id)
     }
 
     /// Creates a group for a stream that fits no existing one.
     pub(crate) async fn add_group_for(&self, config: &StreamConfig) -> Result<u32, Error> {
-        self.add_group(crate::metadata::cluster::kept(config), self.nodes_for(config)?)
-            .await
+        self.add_group(
+            crate::metadata::cluster::durability_of(config),
+            self.nodes_for(config)?,
+        )
+        .await
     }
 
     /// Transfers each group that this node leads to a caught-up voter, so that shutdown causes no elections.
-    pub(crate) async fn hand_all_over(&self) {
+    pub(crate) async fn transfer_all_leadership(&self) {
         let Some(peers) = &self.peers else { return };
         let Ok(service) = self.service() else { return };
-        let mut groups = service.groups_here();
+        let mut groups = service.local_groups();
         groups.retain(|group| group.is_leader());
-        let hand_over = groups.iter().map(|group| async move {
+        let transfers = groups.iter().map(|group| async move {
             let lag = group.lag();
-            let near = lag
+            let caught_up = lag
                 .iter()
-                .filter(|(_, lag)| lag.is_some_and(|lag| lag <= NEAR_ENTRIES));
+                .filter(|(_, lag)| lag.is_some_and(|lag| lag <= MAX_CAUGHT_UP_LAG));
             let voters = group.members().voters;
-            let mut able = near.map(|(id, _)| *id).filter(|id| voters.contains(id));
-            if let Some(to) = able.find(|id| peers.is_connected(*id))
-                && let Err(error) = self.transfer(group, to).await
+            let mut eligible = caught_up.map(|(id, _)| *id).filter(|id| voters.contains(id));
+            if let Some(to) = eligible.find(|id| peers.is_connected(*id))
+                && let Err(error) = self.transfer_leadership(group, to).await
             {
                 tracing::debug!(group = group.id().0, to, %error, "leadership transfer failed");
             }
         });
         // Groups that are not transferred in time hold an election.
-        let _ = tokio::time::timeout(HAND_OVER, futures_util::future::join_all(hand_over)).await;
+        let _ = tokio::time::timeout(
+            SHUTDOWN_TRANSFER_TIMEOUT,
+            futures_util::future::join_all(transfers),
+        )
+        .await;
     }
 
     /// Transfers groups to their preferred leaders, chosen round-robin by group number, if those are caught up. `not_before`
     /// delays the retry of failed transfers.
-    async fn spread_leaders(&self, not_before: &mut BTreeMap<u32, Instant>) {
+    async fn balance_leaders(&self, not_before: &mut BTreeMap<u32, Instant>) {
         let Some(peers) = &self.peers else { return };
-        let lanes = self.lanes.all();
-        let leading = lanes.iter().filter(|lane| lane.leads());
-        for lane in leading.filter(|lane| !self.held.is_held(lane.number())) {
-            let number = lane.number();
+        let replicas = self.replicas.all();
+        let leading = replicas.iter().filter(|replica| replica.is_leader());
+        for replica in leading.filter(|replica| !self.held.is_pinned(replica.number())) {
+            let number = replica.number();
             if not_before.get(&number).is_some_and(|time| *time > Instant::now()) {
                 continue;
             }
-            let voters = lane.group.members().voters;
+            let voters = replica.group.members().voters;
             let members: Vec<u64> = self.meta.with_members(|members| {
                 let group = members.group(number).into_iter();
-                let able = group.flat_map(|group| &group.members).copied();
-                able.filter(|id| members.is_active(*id)).collect()
+                let eligible = group.flat_map(|group| &group.members).copied();
+                eligible.filter(|id| members.is_active(*id)).collect()
             });
             // Skip groups whose membership is changing: their preferred leader may change too.
             if !members.iter().all(|id| voters.contains(id)) {
@@ -303,16 +313,18 @@ impl Controller {
             let Some(preferred) = members.get(number as usize % members.len().max(1)) else {
                 continue;
             };
-            let lag = lane.group.lag().get(preferred).copied().flatten();
-            let is_near = lag.is_some_and(|lag| lag <= NEAR_ENTRIES);
+            let lag = replica.group.lag().get(preferred).copied().flatten();
+            let is_caught_up = lag.is_some_and(|lag| lag <= MAX_CAUGHT_UP_LAG);
             // Skip a node that responds too slowly to lead. It may have lost leadership for that reason.
-            let is_able = is_near && lane.group.is_heard(*preferred) && lane.group.can_take_over(*preferred);
-            if *preferred == peers.node_id() || !peers.is_connected(*preferred) || !is_able {
+            let is_eligible = is_caught_up
+                && replica.group.is_responsive(*preferred)
+                && replica.group.can_take_over(*preferred);
+            if *preferred == peers.node_id() || !peers.is_connected(*preferred) || !is_eligible {
                 continue;
             }
-            if let Err(error) = self.transfer(&lane.group, *preferred).await {
+            if let Err(error) = self.transfer_leadership(&replica.group, *preferred).await {
                 tracing::info!(group = number, to = preferred, %error, "leadership transfer failed");
-                not_before.insert(number, Instant::now() + HAND_OVER_PAUSE);
+                not_before.insert(number, Instant::now() + BALANCE_RETRY_DELAY);
             }
         }
     }
@@ -320,11 +332,11 @@ impl Controller {
 
 /// Announces this node until the cluster has its current record, and periodically afterwards. A node that was removed while
 /// offline has no other way to find out.
-async fn announce(streams: Weak<Streams>, own: NodeRecord, start: Start, mut is_started: bool) {
+async fn announce(streams: Weak<Streams>, own: NodeRecord, start: StartId, mut is_started: bool) {
     let mut is_refused = false;
     loop {
-        let Some(now) = streams.upgrade() else { return };
-        if now.controller.is_refused(&own).await && !is_refused {
+        let Some(service) = streams.upgrade() else { return };
+        if service.controller.is_join_refused(&own).await && !is_refused {
             is_refused = true;
             tracing::error!(
                 node = own.id,
@@ -332,57 +344,65 @@ async fn announce(streams: Weak<Streams>, own: NodeRecord, start: Start, mut is_
                  (`data_dir`); the current one is left unchanged"
             );
         }
-        let is_known = now
+        let is_known = service
             .meta
             .with_members(|members| members.node(own.id).is_some_and(|known| **known == own));
         if is_known && !is_started {
-            is_started = now.controller.tell_start(own.id, start).await;
+            is_started = service.controller.record_start(own.id, start).await;
         }
-        drop(now);
-        let pause = if is_started { ANNOUNCE_AGAIN } else { ANNOUNCE };
-        tokio::time::sleep(pause).await;
+        drop(service);
+        let delay = if is_started {
+            ANNOUNCE_INTERVAL
+        } else {
+            JOIN_RETRY_DELAY
+        };
+        tokio::time::sleep(delay).await;
     }
 }
 
 /// Periodically refreshes the cached leaders of groups without a local replica. Pulls and acknowledgements never trigger a
 /// lookup, so they would otherwise keep going to a former leader, or nowhere.
-async fn learn_leaders(streams: Weak<Streams>) {
+async fn track_remote_leaders(streams: Weak<Streams>) {
     loop {
-        let Some(now) = streams.upgrade() else { return };
-        now.controller.look_for_leaders().await;
-        drop(now);
-        tokio::time::sleep(LOOK).await;
+        let Some(service) = streams.upgrade() else { return };
+        service.controller.refresh_remote_leaders().await;
+        drop(service);
+        tokio::time::sleep(CONTROL_INTERVAL).await;
     }
 }
 
 /// The controller loop. It manages the cluster while this node is the metadata leader, and always the groups that this node
 /// leads.
-async fn steward(streams: Weak<Streams>, groups_per_node: usize) {
+async fn run_controller(streams: Weak<Streams>, groups_per_node: usize) {
     let mut not_before = BTreeMap::new();
-    let mut moves = Beginnings::default();
+    let mut moves = MoveAttempts::default();
     loop {
-        let Some(now) = streams.upgrade() else { return };
-        if let Err(error) = now.controller.look_after(groups_per_node, &mut moves).await {
+        let Some(service) = streams.upgrade() else { return };
+        if let Err(error) = service
+            .controller
+            .reconcile_cluster(groups_per_node, &mut moves)
+            .await
+        {
             tracing::warn!(%error, "cluster reconciliation failed; will retry");
         }
-        now.controller.converge().await;
-        drop(now);
-        let next = Instant::now() + LOOK;
+        service.controller.converge().await;
+        drop(service);
+        let next = Instant::now() + CONTROL_INTERVAL;
         while Instant::now() < next {
-            let Some(now) = streams.upgrade() else { return };
-            now.activate_if_founder().await;
-            now.controller.spread_leaders(&mut not_before).await;
+            let Some(service) = streams.upgrade() else { return };
+            service.activate_if_founder().await;
+            service.controller.balance_leaders(&mut not_before).await;
             // Promote the nodes of a new cluster quickly: until all vote, losing one can cost the quorum.
-            if now.controller.is_young() && now.meta_way.leader() == Leader::Here {
-                now.controller.look_after_names().await;
+            if service.controller.is_young() && service.meta_route.leader() == Leader::Local {
+                service.controller.adjust_metadata_members().await;
             }
-            let pause = if now.controller.is_young() {
-                LEADERS_LOOK
+            let delay = if service.controller.is_young() {
+                STARTUP_BALANCE_INTERVAL
             } else {
-                LOOK
+                CONTROL_INTERVAL
             };
-            drop(now);
-            tokio::time::sleep(pause).await;
+            drop(service);
+            tokio::time::sleep(delay).await;
         }
     }
 }

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Controller;
-use super::balance::{Change, View};
-use super::keeper::Seen;
+use super::balance::{GroupChange, Rebalancer};
+use super::reassign::ClusterSurvey;
 use crate::command::StreamId;
 use crate::error::Error;
-use crate::meta::{GroupRecord, Members, MetaCommand, NodeState, Placed};
+use crate::meta::{GroupRecord, Members, MetaCommand, NodeState, StreamRecord};
 
 /// Maximum stream or group names listed in an error.
-const LISTED: usize = 20;
+const MAX_LISTED: usize = 20;
 
 /// The status of a current or former cluster node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,12 +32,12 @@ pub struct NodeInfo {
     /// The node votes in the metadata group.
     pub is_voter: bool,
     /// The newest format version that the node last announced support for.
-    pub level: u32,
+    pub format_version: u32,
 }
 
 /// An operator's command for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeOrder {
+pub enum NodeCommand {
     /// Makes a draining or leaving node active again.
     Add,
     /// Moves the node's replicas to other nodes.
@@ -56,13 +56,13 @@ pub enum NodeError {
     #[error("node name {0:?} is ambiguous: use the node ID")]
     Ambiguous(Box<str>),
     #[error("node {0:?} was removed and its ID cannot be reused: it can rejoin with a new data directory")]
-    Gone(Box<str>),
+    Removed(Box<str>),
     #[error("node {0:?} is unreachable, so its replicas cannot be moved: remove it with --force")]
     Unreachable(Box<str>),
     #[error("node {0:?} is online: remove it without --force, so that its replicas are moved first")]
     Reachable(Box<str>),
     #[error("no other node accepts replicas")]
-    NoOther,
+    NoOtherNode,
     #[error(
         "cannot drain node {0:?}: every other node is unreachable or already has a replica of these \
          streams: {1}; add a node first, or remove {0:?} to continue with fewer replicas"
@@ -74,7 +74,7 @@ pub enum NodeError {
     Lost(Box<str>, String),
     /// The node has no replica of the stream.
     #[error("peer not a member")]
-    NoMember,
+    NotMember,
     /// No other node can take the replica.
     #[error("peer remap failed")]
     NoSubstitute,
@@ -84,11 +84,11 @@ pub enum NodeError {
 
 /// The result of one rebalancing step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Evened {
+pub struct RebalanceStep {
     /// Number of groups that were already being reassigned.
     pub moving: usize,
     /// The group whose reassignment this step started.
-    pub began: Option<u32>,
+    pub started: Option<u32>,
 }
 
 impl Controller {
@@ -99,10 +99,10 @@ impl Controller {
     pub async fn node_list(&self) -> Result<Vec<NodeInfo>, Error> {
         let service = self.service()?;
         self.refresh().await?;
-        let seen = self.look_around().await;
+        let survey = self.survey_cluster().await;
         let voters = self.meta_group.members().voters;
         let mut nodes: Vec<NodeInfo> = self.meta.with_members(|members| {
-            let view = seen.view(members);
+            let rebalancer = survey.rebalancer(members);
             let known = members.known().map(|node| NodeInfo {
                 id: node.id,
                 name: node.name.clone(),
@@ -110,18 +110,18 @@ impl Controller {
                 tags: node.tags.clone(),
                 zone: node.zone().map(Box::from),
                 state: members.state(node.id),
-                is_connected: seen.connected.contains(&node.id),
-                replicas: view.replicas_on(node.id),
+                is_connected: survey.connected.contains(&node.id),
+                replicas: rebalancer.replicas_on(node.id),
                 stuck: Vec::new(),
                 is_voter: voters.contains(&node.id),
-                level: service.level_of(node.id),
+                format_version: service.format_version_of(node.id),
             });
             known.collect()
         });
         nodes.retain(|node| node.state != NodeState::Gone || node.replicas > 0);
         for node in &mut nodes {
             if matches!(node.state, NodeState::Draining | NodeState::Leaving) {
-                node.stuck = shorten(self.stuck_on(node.id, node.state, &seen));
+                node.stuck = shorten(self.stuck_streams(node.id, node.state, &survey));
             }
         }
         nodes.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
@@ -133,36 +133,36 @@ impl Controller {
     /// # Errors
     /// Nothing changed, as far as this node knows.
     #[crate::boxed]
-    pub async fn order(&self, node: &str, order: NodeOrder) -> Result<(), NodeError> {
+    pub async fn execute_node_command(&self, node: &str, command: NodeCommand) -> Result<(), NodeError> {
         self.refresh().await?;
         let id = self.meta.with_members(|members| find(members, node))?;
         let before = self.meta.with_members(|members| members.state(id));
         let name = || Box::from(node);
-        let is_dead_order = matches!(order, NodeOrder::RemoveDead { .. });
-        if before == NodeState::Gone && !is_dead_order {
-            return Err(NodeError::Gone(name()));
+        let is_forced = matches!(command, NodeCommand::RemoveDead { .. });
+        if before == NodeState::Gone && !is_forced {
+            return Err(NodeError::Removed(name()));
         }
-        let seen = self.look_around().await;
-        let is_connected = seen.connected.contains(&id);
-        let state = match order {
-            NodeOrder::Add => NodeState::Active,
-            NodeOrder::Drain | NodeOrder::Remove if !is_connected => {
+        let survey = self.survey_cluster().await;
+        let is_connected = survey.connected.contains(&id);
+        let state = match command {
+            NodeCommand::Add => NodeState::Active,
+            NodeCommand::Drain | NodeCommand::Remove if !is_connected => {
                 return Err(NodeError::Unreachable(name()));
             }
-            NodeOrder::RemoveDead { .. } if is_connected => return Err(NodeError::Reachable(name())),
-            NodeOrder::Drain => NodeState::Draining,
-            NodeOrder::Remove => NodeState::Leaving,
-            NodeOrder::RemoveDead { accept_loss } => {
-                return self.remove_dead(id, node, &seen, accept_loss).await;
+            NodeCommand::RemoveDead { .. } if is_connected => return Err(NodeError::Reachable(name())),
+            NodeCommand::Drain => NodeState::Draining,
+            NodeCommand::Remove => NodeState::Leaving,
+            NodeCommand::RemoveDead { accept_loss } => {
+                return self.remove_dead(id, node, &survey, accept_loss).await;
             }
         };
         let has_other = |members: &Members| members.active().any(|other| other.id != id);
         if state != NodeState::Active && !self.meta.with_members(has_other) {
-            return Err(NodeError::NoOther);
+            return Err(NodeError::NoOtherNode);
         }
         // Only a new drain is checked, so that repeating the request waits for one in progress.
         if state == NodeState::Draining && before != state {
-            let stuck = self.stuck_on(id, state, &seen);
+            let stuck = self.stuck_streams(id, state, &survey);
             if !stuck.is_empty() {
                 return Err(NodeError::Stuck(name(), list(stuck)));
             }
@@ -179,44 +179,49 @@ impl Controller {
     }
 
     /// Describes the streams whose replicas could not leave the node if it were in `state`.
-    fn stuck_on(&self, id: u64, state: NodeState, seen: &Seen) -> Vec<String> {
+    fn stuck_streams(&self, id: u64, state: NodeState, survey: &ClusterSurvey) -> Vec<String> {
         let groups = self
             .meta
-            .with_members(|members| seen.view(members).stuck_on(id, state));
-        let is_in = |placed: &&Arc<Placed>| {
-            let mut held_by = [Some(placed.group), placed.moves.to].into_iter().flatten();
-            held_by.any(|group| groups.contains(&group))
+            .with_members(|members| survey.rebalancer(members).stuck_on(id, state));
+        let is_in = |record: &&Arc<StreamRecord>| {
+            let mut stream_groups = [Some(record.group), record.moves.to].into_iter().flatten();
+            stream_groups.any(|group| groups.contains(&group))
         };
-        self.meta
-            .with(|names| names.all().filter(is_in).map(|placed| called(placed)).collect())
+        self.meta.with(|catalog| {
+            catalog
+                .all()
+                .filter(is_in)
+                .map(|record| stream_label(record))
+                .collect()
+        })
     }
 
     async fn remove_dead(
         &self,
         id: u64,
         name: &str,
-        seen: &Seen,
+        survey: &ClusterSurvey,
         accept_loss: bool,
     ) -> Result<(), NodeError> {
         let mut broken: Vec<String> = self.meta.with_members(|members| {
-            let groups = members.groups().filter(|group| loses_majority(group, id, seen));
+            let groups = members.groups().filter(|group| loses_majority(group, id, survey));
             groups.map(|group| format!("group {}", group.id)).collect()
         });
         let voters = self.meta_group.members().voters;
-        if !is_majority(&voters, id, &seen.connected) {
+        if !is_majority(&voters, id, &survey.connected) {
             broken.push("names".to_owned());
         }
         if !broken.is_empty() {
             return Err(NodeError::Quorum(name.into(), list(broken)));
         }
-        let lost = self.held_by(|members, group| is_only_on(members, group, id, seen));
-        let cut_off = self.held_by(|_, group| is_cut_off(group, id, seen));
-        let is_harmless = lost.is_empty() && cut_off.is_empty();
+        let lost = self.streams_in_groups(|members, group| is_only_on(members, group, id, survey));
+        let stranded = self.streams_in_groups(|_, group| is_stranded(group, id, survey));
+        let is_harmless = lost.is_empty() && stranded.is_empty();
         if !is_harmless && !accept_loss {
-            let names = lost.into_iter().chain(cut_off).map(|(_, name)| name).collect();
+            let names = lost.into_iter().chain(stranded).map(|(_, name)| name).collect();
             return Err(NodeError::Lost(name.into(), list(names)));
         }
-        if self.meta.with_members(|members| members.is_there(id)) {
+        if self.meta.with_members(|members| members.is_member(id)) {
             let state = NodeState::Gone;
             self.change_names(&MetaCommand::SetState { node: id, state })
                 .await?;
@@ -229,7 +234,7 @@ impl Controller {
                 "stream lost with its only node: the operator accepted the data loss"
             );
         }
-        for (_, name) in cut_off {
+        for (_, name) in stranded {
             tracing::error!(
                 stream = name,
                 "stream was being moved to another node and is unusable: delete it"
@@ -239,14 +244,17 @@ impl Controller {
     }
 
     /// Returns the ID and description of each stream in the groups that match `predicate`.
-    fn held_by(&self, is_one: impl Fn(&Members, &GroupRecord) -> bool) -> Vec<(StreamId, String)> {
+    fn streams_in_groups(
+        &self,
+        predicate: impl Fn(&Members, &GroupRecord) -> bool,
+    ) -> Vec<(StreamId, String)> {
         let groups: BTreeSet<u32> = self.meta.with_members(|members| {
-            let groups = members.groups().filter(|group| is_one(members, group));
+            let groups = members.groups().filter(|group| predicate(members, group));
             groups.map(|group| group.id).collect()
         });
-        self.meta.with(|names| {
-            let lost = names.all().filter(|placed| groups.contains(&placed.group));
-            lost.map(|placed| (placed.id, called(placed))).collect()
+        self.meta.with(|catalog| {
+            let lost = catalog.all().filter(|record| groups.contains(&record.group));
+            lost.map(|record| (record.id, stream_label(record))).collect()
         })
     }
 
@@ -255,21 +263,21 @@ impl Controller {
     ///
     /// # Errors
     /// Nothing changed, as far as this node knows.
-    pub async fn even_out(&self) -> Result<Evened, Error> {
+    pub async fn rebalance_step(&self) -> Result<RebalanceStep, Error> {
         self.refresh().await?;
-        let seen = self.look_around().await;
+        let survey = self.survey_cluster().await;
         let (moving, change) = self.meta.with_members(|members| {
-            let view = seen.view(members);
-            (view.moving(), view.evening())
+            let rebalancer = survey.rebalancer(members);
+            (rebalancer.moving_count(), rebalancer.next_balancing_move())
         });
-        let began = match &change {
-            Some(Change::Members { group, .. }) => Some(*group),
+        let started = match &change {
+            Some(GroupChange::Members { group, .. }) => Some(*group),
             _ => None,
         };
         if let Some(change) = change {
-            self.take_change(change).await?;
+            self.apply_group_change(change).await?;
         }
-        Ok(Evened { moving, began })
+        Ok(RebalanceStep { moving, started })
     }
 
     /// Moves the replica of a stream's group off a node. The group's other streams move with it.
@@ -279,17 +287,17 @@ impl Controller {
     pub async fn remove_peer(&self, account: &str, stream: &str, node: &str) -> Result<(), NodeError> {
         let group = self.service()?.look_up(account, stream).await?.group();
         let id = match self.meta.with_members(|members| find(members, node)) {
-            Err(NodeError::Unknown(_)) => return Err(NodeError::NoMember),
+            Err(NodeError::Unknown(_)) => return Err(NodeError::NotMember),
             found => found?,
         };
-        let seen = self.look_around().await;
+        let survey = self.survey_cluster().await;
         let change = self.meta.with_members(|members| {
             let record = members.group(group).filter(|group| group.members.contains(&id));
-            let record = record.ok_or(NodeError::NoMember)?;
-            let view: View<'_> = seen.view(members);
-            view.remap(record, id).ok_or(NodeError::NoSubstitute)
+            let record = record.ok_or(NodeError::NotMember)?;
+            let rebalancer: Rebalancer<'_> = survey.rebalancer(members);
+            rebalancer.remap(record, id).ok_or(NodeError::NoSubstitute)
         })?;
-        Ok(self.take_change(change).await?)
+        Ok(self.apply_group_change(change).await?)
     }
 }
 
@@ -299,8 +307,8 @@ fn find(members: &Members, name: &str) -> Result<u64, NodeError> {
         return Ok(node.id);
     }
     let named = || members.known().filter(|node| &*node.name == name);
-    let mut there = named().filter(|node| members.is_there(node.id));
-    match (there.next(), there.next()) {
+    let mut remaining = named().filter(|node| members.is_member(node.id));
+    match (remaining.next(), remaining.next()) {
         (Some(_), Some(_)) => Err(NodeError::Ambiguous(name.into())),
         (Some(node), None) => Ok(node.id),
         (None, _) => named()
@@ -311,30 +319,35 @@ fn find(members: &Members, name: &str) -> Result<u64, NodeError> {
 }
 
 /// Whether the group's only replica is on node `id`.
-fn is_only_on(members: &Members, group: &GroupRecord, id: u64, seen: &Seen) -> bool {
-    let is_other = |other: &u64| *other != id && members.is_there(*other);
-    group.members.contains(&id) && !group.members.iter().any(is_other) && !seen.led.contains_key(&group.id)
+fn is_only_on(members: &Members, group: &GroupRecord, id: u64, survey: &ClusterSurvey) -> bool {
+    let is_other = |other: &u64| *other != id && members.is_member(*other);
+    group.members.contains(&id)
+        && !group.members.iter().any(is_other)
+        && !survey.reports.contains_key(&group.id)
 }
 
 /// Whether a single-replica group was left unfinished while moving off its founder `id`: the assigned node is connected, but
 /// never became the leader.
-fn is_cut_off(group: &GroupRecord, id: u64, seen: &Seen) -> bool {
-    let is_begun_there = group.members.len() == 1 && group.founders.contains(&id);
-    is_begun_there && group.members.is_subset(&seen.connected) && !seen.led.contains_key(&group.id)
+fn is_stranded(group: &GroupRecord, id: u64, survey: &ClusterSurvey) -> bool {
+    let was_founded_there = group.members.len() == 1 && group.initial_voters.contains(&id);
+    was_founded_there && group.members.is_subset(&survey.connected) && !survey.reports.contains_key(&group.id)
 }
 
 /// Whether node `id` votes in a replicated group whose other connected voters are not a quorum.
-fn loses_majority(group: &GroupRecord, id: u64, seen: &Seen) -> bool {
-    let voters = seen.led.get(&group.id).map_or(&group.members, |led| &led.voters);
-    voters.len() > 1 && voters.contains(&id) && !is_majority(voters, id, &seen.connected)
+fn loses_majority(group: &GroupRecord, id: u64, survey: &ClusterSurvey) -> bool {
+    let voters = survey
+        .reports
+        .get(&group.id)
+        .map_or(&group.members, |led| &led.voters);
+    voters.len() > 1 && voters.contains(&id) && !is_majority(voters, id, &survey.connected)
 }
 
 fn is_majority(voters: &BTreeSet<u64>, without: u64, connected: &BTreeSet<u64>) -> bool {
-    let there = voters.intersection(connected).filter(|id| **id != without);
-    there.count() * 2 > voters.len()
+    let remaining = voters.intersection(connected).filter(|id| **id != without);
+    remaining.count() * 2 > voters.len()
 }
 
-fn called(stream: &Placed) -> String {
+fn stream_label(stream: &StreamRecord) -> String {
     format!("{} of account {}", stream.config.name, stream.account)
 }
 
@@ -343,8 +356,8 @@ fn list(names: Vec<String>) -> String {
 }
 
 fn shorten(mut names: Vec<String>) -> Vec<String> {
-    let more = names.len().saturating_sub(LISTED);
-    names.truncate(LISTED);
+    let more = names.len().saturating_sub(MAX_LISTED);
+    names.truncate(MAX_LISTED);
     if more > 0 {
         names.push(format!("and {more} more"));
     }
@@ -355,11 +368,11 @@ fn shorten(mut names: Vec<String>) -> Vec<String> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use mainstem_storage::Kept;
+    use mainstem_storage::Durability;
 
     use super::*;
     use crate::meta::NodeRecord;
-    use crate::peers::Led;
+    use crate::peers::LeaderReport;
 
     fn members(nodes: &[(u64, &str)]) -> Members {
         let mut members = Members::default();
@@ -374,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_found_by_name_and_number() {
+    fn node_is_found_by_name_or_id() {
         let mut all = members(&[(1, "a"), (2, "b"), (3, "b"), (4, "c"), (5, "c")]);
         assert_eq!(find(&all, "a"), Ok(1));
         assert_eq!(find(&all, "3"), Ok(3));
@@ -385,40 +398,43 @@ mod tests {
     }
 
     #[test]
-    fn what_a_dead_node_had_not_handed_over_is_missed() {
+    fn groups_not_moved_off_a_dead_node_are_detected() {
         let all = members(&[(1, "a"), (2, "b")]);
-        let led = |groups: &[u32]| Seen {
-            led: groups.iter().map(|group| (*group, Led::default())).collect(),
+        let led = |groups: &[u32]| ClusterSurvey {
+            reports: groups
+                .iter()
+                .map(|group| (*group, LeaderReport::default()))
+                .collect(),
             connected: BTreeSet::from([2]),
             used: BTreeSet::new(),
         };
-        let (stays, comes) = (
-            GroupRecord::new(16, Kept::Synced, [1].into()),
+        let (unmoved, half_moved) = (
+            GroupRecord::new(16, Durability::Synced, [1].into()),
             GroupRecord {
                 members: [2].into(),
-                ..GroupRecord::new(17, Kept::Synced, [1].into())
+                ..GroupRecord::new(17, Durability::Synced, [1].into())
             },
         );
-        assert!(is_only_on(&all, &stays, 1, &led(&[])) && !is_cut_off(&stays, 1, &led(&[])));
-        assert!(!is_only_on(&all, &stays, 1, &led(&[16])));
-        assert!(is_cut_off(&comes, 1, &led(&[])) && !is_only_on(&all, &comes, 1, &led(&[])));
-        assert!(!is_cut_off(&comes, 1, &led(&[17])) && !is_cut_off(&comes, 3, &led(&[])));
+        assert!(is_only_on(&all, &unmoved, 1, &led(&[])) && !is_stranded(&unmoved, 1, &led(&[])));
+        assert!(!is_only_on(&all, &unmoved, 1, &led(&[16])));
+        assert!(is_stranded(&half_moved, 1, &led(&[])) && !is_only_on(&all, &half_moved, 1, &led(&[])));
+        assert!(!is_stranded(&half_moved, 1, &led(&[17])) && !is_stranded(&half_moved, 3, &led(&[])));
     }
 
     #[test]
-    fn a_majority_is_asked_of_those_who_are_there() {
-        let group = GroupRecord::new(16, Kept::Synced, [1, 2, 3].into());
-        let seen = |connected: &[u64]| Seen {
-            led: BTreeMap::new(),
+    fn quorum_check_counts_only_connected_voters() {
+        let group = GroupRecord::new(16, Durability::Synced, [1, 2, 3].into());
+        let survey = |connected: &[u64]| ClusterSurvey {
+            reports: BTreeMap::new(),
             connected: connected.iter().copied().collect(),
             used: BTreeSet::new(),
         };
-        assert!(!loses_majority(&group, 3, &seen(&[1, 2])));
-        assert!(loses_majority(&group, 3, &seen(&[1])));
-        assert!(!loses_majority(&group, 4, &seen(&[1])));
-        let alone = GroupRecord::new(17, Kept::Synced, [3].into());
+        assert!(!loses_majority(&group, 3, &survey(&[1, 2])));
+        assert!(loses_majority(&group, 3, &survey(&[1])));
+        assert!(!loses_majority(&group, 4, &survey(&[1])));
+        let alone = GroupRecord::new(17, Durability::Synced, [3].into());
         assert!(
-            !loses_majority(&alone, 3, &seen(&[1, 2])),
+            !loses_majority(&alone, 3, &survey(&[1, 2])),
             "that is said otherwise"
         );
     }

@@ -12,31 +12,31 @@ use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::meta::totals::is_dedicated;
-use crate::meta::{GroupRecord, Members, MetaCommand, Names, Placed};
-use crate::metadata::cluster::{LEADER_PATIENCE, kept};
-use crate::service::HANDED_OVER;
+use crate::meta::{GroupRecord, Members, MetaCommand, StreamCatalog, StreamRecord};
+use crate::metadata::cluster::{LEADER_TIMEOUT, durability_of};
+use crate::service::TRANSFER_RETRY_DELAY;
 
 /// Maximum concurrent stream moves.
-const MOVES: usize = 4;
+const MAX_CONCURRENT_MOVES: usize = 4;
 
 /// Maximum misplaced streams considered per controller pass.
-const TRIES: usize = 64;
+const MAX_CANDIDATES: usize = 64;
 
 /// Delay before retrying a move that did not start or was aborted.
-const AGAIN: Duration = Duration::from_secs(20);
+const MOVE_RETRY_DELAY: Duration = Duration::from_secs(20);
 
 /// Delay before a stream may move again after a successful move, so that the old group can drop its copy.
-const AFTER_MOVE: Duration = Duration::from_secs(3);
+const MOVE_COOLDOWN: Duration = Duration::from_secs(3);
 
 /// Counts, by group, the streams that this node is still creating. Without it, all partitions of a topic would pick the same
 /// group.
 #[derive(Default)]
-pub(crate) struct Pending(Mutex<BTreeMap<u32, i64>>);
+pub(crate) struct PendingPlacements(Mutex<BTreeMap<u32, i64>>);
 
 /// Counts as a stream of its group until it is dropped.
-pub(crate) struct Reservation<'a>(&'a Pending, u32);
+pub(crate) struct Reservation<'a>(&'a PendingPlacements, u32);
 
-impl Pending {
+impl PendingPlacements {
     pub(crate) fn reserve(&self, group: u32) -> Reservation<'_> {
         *self.lock().entry(group).or_default() += 1;
         Reservation(self, group)
@@ -59,44 +59,52 @@ impl Drop for Reservation<'_> {
 
 /// Whether the group has the persistence mode, replica count and node tags that the stream needs.
 fn fits(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
-    group.kept == kept(config)
+    group.durability == durability_of(config)
         && group.replicas == replicas(config)
-        && group.members.iter().all(|id| takes(members, *id, config))
+        && group
+            .members
+            .iter()
+            .all(|id| has_placement_tags(members, *id, config))
 }
 
 /// Whether the node has all the stream's placement tags. As in nats-server, tags are case-insensitive.
-fn takes(members: &Members, node: u64, config: &StreamConfig) -> bool {
+fn has_placement_tags(members: &Members, node: u64, config: &StreamConfig) -> bool {
     let Some(wanted) = config.placement.as_ref().map(|placement| &placement.tags) else {
         return true;
     };
     members.node(node).is_some_and(|node| {
-        let has = |tag: &str| node.tags.iter().any(|of_node| of_node.eq_ignore_ascii_case(tag));
+        let has = |tag: &str| {
+            node.tags
+                .iter()
+                .any(|node_tag| node_tag.eq_ignore_ascii_case(tag))
+        };
         wanted.iter().all(|tag| has(tag))
     })
 }
 
 /// Returns the active nodes that satisfy the stream's placement tags.
-fn able(members: &Members, config: &StreamConfig) -> Vec<u64> {
+fn eligible_nodes(members: &Members, config: &StreamConfig) -> Vec<u64> {
     let ids = members.active().map(|node| node.id);
-    ids.filter(|id| takes(members, *id, config)).collect()
+    ids.filter(|id| has_placement_tags(members, *id, config))
+        .collect()
 }
 
 /// Whether no other set of eligible nodes is spread better over zones.
 fn is_spread(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
     members.zone_excess(&group.members) == 0
-        || !members.can_spread_better(&group.members, &able(members, config))
+        || !members.can_spread_better(&group.members, &eligible_nodes(members, config))
 }
 
 /// Groups with streams that are placed by tags. Spreading such a group over zones could break that placement, so its streams
 /// move individually instead.
-pub(super) fn pinned_groups(names: &Names) -> BTreeSet<u32> {
-    let has_tags = |placed: &&Arc<Placed>| {
-        let placement = placed.config.placement.as_ref();
+pub(super) fn pinned_groups(catalog: &StreamCatalog) -> BTreeSet<u32> {
+    let has_tags = |record: &&Arc<StreamRecord>| {
+        let placement = record.config.placement.as_ref();
         placement.is_some_and(|placement| !placement.tags.is_empty())
     };
-    let pinned = names.all().filter(has_tags);
+    let pinned = catalog.all().filter(has_tags);
     pinned
-        .flat_map(|placed| [Some(placed.group), placed.moves.to])
+        .flat_map(|record| [Some(record.group), record.moves.to])
         .flatten()
         .collect()
 }
@@ -108,27 +116,27 @@ pub(crate) fn replicas(config: &StreamConfig) -> usize {
 
 /// Picks the fitting group with the fewest offline or departing members, then with the fewest streams. A stream that wants a
 /// dedicated group gets an empty one, but never the first group of its member set.
-fn best(
+fn best_group(
     members: &Members,
-    names: &Names,
-    pending: &Pending,
+    catalog: &StreamCatalog,
+    pending: &PendingPlacements,
     config: &StreamConfig,
     is_up: impl Fn(u64) -> bool,
 ) -> Option<u32> {
-    let is_well = |id: &&u64| is_up(**id) && members.is_active(**id);
+    let is_healthy = |id: &&u64| is_up(**id) && members.is_active(**id);
     let missing = |group: &GroupRecord| {
-        let well = group.members.iter().filter(is_well).count();
+        let healthy = group.members.iter().filter(is_healthy).count();
         // Saturating: a group can briefly have an extra member during a replacement.
-        group.replicas.saturating_sub(well)
+        group.replicas.saturating_sub(healthy)
     };
     let is_first = |group: &GroupRecord| {
         let mut same = members.groups();
-        let first = same.find(|other| other.kept == group.kept && other.members == group.members);
+        let first = same.find(|other| other.durability == group.durability && other.members == group.members);
         first.is_some_and(|first| first.id == group.id)
     };
     let has_room = |group: &GroupRecord| match is_dedicated(config) {
-        true => names.load(group.id).streams == 0 && !is_first(group),
-        false => names.load(group.id).dedicated == 0,
+        true => catalog.load(group.id).streams == 0 && !is_first(group),
+        false => catalog.load(group.id).dedicated == 0,
     };
     let fitting = members.groups().filter(|group| fits(members, group, config));
     fitting
@@ -136,7 +144,7 @@ fn best(
         .min_by_key(|group| {
             (
                 missing(group),
-                names.load(group.id).streams + pending.count(group.id),
+                catalog.load(group.id).streams + pending.count(group.id),
                 group.id,
             )
         })
@@ -145,40 +153,40 @@ fn best(
 
 /// Returns the streams whose group does not fit them and that are not moving yet. If a stream that wants a dedicated group
 /// shares one, it moves and the others stay.
-fn misplaced(names: &Names, members: &Members) -> Vec<Arc<Placed>> {
+fn misplaced(catalog: &StreamCatalog, members: &Members) -> Vec<Arc<StreamRecord>> {
     let pinned = match members.all_have_zones() {
-        true => pinned_groups(names),
+        true => pinned_groups(catalog),
         false => BTreeSet::new(),
     };
     let fits_in = |group: &GroupRecord, config: &StreamConfig| {
-        let is_alone = names.load(group.id).streams == 1;
+        let is_alone = catalog.load(group.id).streams == 1;
         fits(members, group, config)
             && (is_alone || !is_dedicated(config))
             && (!pinned.contains(&group.id) || is_spread(members, group, config))
     };
-    let is_misplaced = |placed: &&Arc<Placed>| {
-        let group = members.group(placed.group);
-        placed.moves.to.is_none() && group.is_some_and(|group| !fits_in(group, &placed.config))
+    let is_misplaced = |record: &&Arc<StreamRecord>| {
+        let group = members.group(record.group);
+        record.moves.to.is_none() && group.is_some_and(|group| !fits_in(group, &record.config))
     };
-    names.all().filter(is_misplaced).cloned().collect()
+    catalog.all().filter(is_misplaced).cloned().collect()
 }
 
 /// Counts the moves that can progress. One whose source has no quorum may never end, and must not block others.
-fn under_way(names: &Names, members: &Members, is_up: impl Fn(u64) -> bool) -> usize {
+fn active_move_count(catalog: &StreamCatalog, members: &Members, is_up: impl Fn(u64) -> bool) -> usize {
     let has_majority = |group: &GroupRecord| {
         let up = group.members.iter().filter(|id| is_up(**id)).count();
         up * 2 > group.members.len()
     };
-    let goes_on = |placed: &&Arc<Placed>| {
-        let group = members.group(placed.group);
+    let can_progress = |record: &&Arc<StreamRecord>| {
+        let group = members.group(record.group);
         group.is_some_and(|group| has_majority(group))
     };
-    names.moving().filter(goes_on).count()
+    catalog.moving().filter(can_progress).count()
 }
 
 /// The metadata leader's record of recent moves: when each stream may move again, and the number of its last attempt.
 #[derive(Default)]
-pub(crate) struct Beginnings(BTreeMap<StreamId, (Instant, u64)>);
+pub(crate) struct MoveAttempts(BTreeMap<StreamId, (Instant, u64)>);
 
 impl Controller {
     /// Picks an existing data group of the cluster for a new stream.
@@ -187,12 +195,12 @@ impl Controller {
         self.check_cluster(config)?;
         let is_up = |node: u64| node == peers.node_id() || peers.is_connected(node);
         self.meta
-            .with_all(|names, members| best(members, names, &self.pending, config, is_up))
+            .with_all(|catalog, members| best_group(members, catalog, &self.pending, config, is_up))
             .ok_or(Error::NoSuitablePeers)
     }
 
     /// Like [`group_for`](Self::group_for), but creates a group if none fits.
-    async fn any_group_for(&self, config: &StreamConfig) -> Result<u32, Error> {
+    async fn group_for_or_create(&self, config: &StreamConfig) -> Result<u32, Error> {
         match self.group_for(config) {
             Err(Error::NoSuitablePeers) => self.add_group_for(config).await,
             group => group,
@@ -204,11 +212,13 @@ impl Controller {
         if self.peers.is_none() {
             return Ok(self.service()?.standalone_group_for(config).await);
         }
-        let until = Instant::now() + LEADER_PATIENCE;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            match self.any_group_for(config).await {
+            match self.group_for_or_create(config).await {
                 // Another request added a group concurrently, which may fit this stream too.
-                Err(Error::NotAvailable) if Instant::now() < until => tokio::time::sleep(HANDED_OVER).await,
+                Err(Error::NotAvailable) if Instant::now() < deadline => {
+                    tokio::time::sleep(TRANSFER_RETRY_DELAY).await
+                }
                 group => return group,
             }
         }
@@ -216,9 +226,9 @@ impl Controller {
 
     /// Shortly after startup, waits for enough nodes to place the stream. The nodes of a new cluster join one by one.
     pub(crate) async fn await_nodes(&self, config: &StreamConfig) {
-        let until = Instant::now() + LEADER_PATIENCE;
-        while self.is_young() && self.check_placement(config).is_err() && Instant::now() < until {
-            tokio::time::sleep(HANDED_OVER).await;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
+        while self.is_young() && self.check_placement(config).is_err() && Instant::now() < deadline {
+            tokio::time::sleep(TRANSFER_RETRY_DELAY).await;
         }
     }
 
@@ -234,16 +244,16 @@ impl Controller {
     /// spread over zones.
     pub(super) fn nodes_for(&self, config: &StreamConfig) -> Result<BTreeSet<u64>, Error> {
         self.check_cluster(config)?;
-        let (wanted, kept) = (replicas(config), kept(config));
+        let (wanted, durability) = (replicas(config), durability_of(config));
         self.meta.with_members(|members| {
-            let mut able = able(members, config);
+            let mut eligible = eligible_nodes(members, config);
             let groups = |id: &u64| {
-                let like_it = members.groups().filter(|group| group.kept == kept);
-                like_it.filter(|group| group.members.contains(id)).count()
+                let same_mode = members.groups().filter(|group| group.durability == durability);
+                same_mode.filter(|group| group.members.contains(id)).count()
             };
-            able.sort_by_key(|id| (groups(id), *id));
-            match able.len() >= wanted {
-                true => Ok(members.spread(&able, wanted)),
+            eligible.sort_by_key(|id| (groups(id), *id));
+            match eligible.len() >= wanted {
+                true => Ok(members.spread(&eligible, wanted)),
                 false => Err(Error::NoSuitablePeers),
             }
         })
@@ -263,48 +273,52 @@ impl Controller {
     }
 
     /// Starts moves for misplaced streams, up to [`MAX_CONCURRENT_MOVES`].
-    pub(super) async fn begin_moves(&self, begun: &mut Beginnings) -> Result<(), Error> {
+    pub(super) async fn begin_moves(&self, attempts: &mut MoveAttempts) -> Result<(), Error> {
         let now = Instant::now();
-        begun.0.retain(|id, (until, number)| {
-            let placed = self.meta.with(|names| names.get(*id));
-            if placed.is_some_and(|placed| placed.moves.came_by >= *number) {
-                *until = (now + AFTER_MOVE).min(*until);
+        attempts.0.retain(|id, (deadline, number)| {
+            let record = self.meta.with(|catalog| catalog.get(*id));
+            if record.is_some_and(|record| record.moves.arrival_move_id >= *number) {
+                *deadline = (now + MOVE_COOLDOWN).min(*deadline);
             }
-            now < *until
+            now < *deadline
         });
         let is_up = |node: u64| {
             let peers = self.peers.as_ref();
             peers.is_none_or(|peers| node == peers.node_id() || peers.is_connected(node))
         };
-        let (misplaced, moving) = self
-            .meta
-            .with_all(|names, members| (misplaced(names, members), under_way(names, members, is_up)));
+        let (misplaced, moving) = self.meta.with_all(|catalog, members| {
+            (
+                misplaced(catalog, members),
+                active_move_count(catalog, members, is_up),
+            )
+        });
         let due = misplaced
             .iter()
-            .filter(|placed| !begun.0.contains_key(&placed.id));
-        let due: Vec<_> = due.take(TRIES).cloned().collect();
-        let mut room = MOVES.saturating_sub(moving);
-        for placed in due {
-            if room == 0 {
+            .filter(|record| !attempts.0.contains_key(&record.id));
+        let due: Vec<_> = due.take(MAX_CANDIDATES).cloned().collect();
+        let mut free_slots = MAX_CONCURRENT_MOVES.saturating_sub(moving);
+        for record in due {
+            if free_slots == 0 {
                 break;
             }
-            begun
-                .0
-                .insert(placed.id, (Instant::now() + AGAIN, placed.moves.begun + 1));
-            let to = match self.any_group_for(&placed.config).await {
+            attempts.0.insert(
+                record.id,
+                (Instant::now() + MOVE_RETRY_DELAY, record.moves.last_move_id + 1),
+            );
+            let to = match self.group_for_or_create(&record.config).await {
                 // No suitable nodes remain. Leave this stream where it is, and continue with the others.
                 Err(Error::NoSuitablePeers) => {
                     tracing::debug!(
-                        stream = &*placed.config.name,
+                        stream = &*record.config.name,
                         "no suitable nodes for the stream: placement is unchanged"
                     );
                     continue;
                 }
                 to => to?,
             };
-            self.change_names(&MetaCommand::BeginMove { id: placed.id, to })
+            self.change_names(&MetaCommand::BeginMove { id: record.id, to })
                 .await?;
-            room -= 1;
+            free_slots -= 1;
         }
         Ok(())
     }
@@ -312,7 +326,7 @@ impl Controller {
 
 #[cfg(test)]
 mod tests {
-    use mainstem_storage::Kept;
+    use mainstem_storage::Durability;
 
     use super::*;
     use crate::config::StreamPlacement;
@@ -329,10 +343,10 @@ mod tests {
                 ..NodeRecord::default()
             });
         }
-        for of_group in [vec![1], vec![2], vec![3], vec![1, 2, 3], vec![1, 2, 3]] {
+        for group_members in [vec![1], vec![2], vec![3], vec![1, 2, 3], vec![1, 2, 3]] {
             let id = members.next_group();
-            let of_group = of_group.into_iter().collect();
-            members.put_group(GroupRecord::new(id, Kept::Synced, of_group));
+            let group_members = group_members.into_iter().collect();
+            members.put_group(GroupRecord::new(id, Durability::Synced, group_members));
         }
         members
     }
@@ -352,10 +366,10 @@ mod tests {
         }
     }
 
-    fn names(streams: &[(u32, &StreamConfig)]) -> Names {
-        let mut names = Names::default();
+    fn catalog_of(streams: &[(u32, &StreamConfig)]) -> StreamCatalog {
+        let mut catalog = StreamCatalog::default();
         for (id, (group, config)) in (1..).zip(streams) {
-            names.insert(Arc::new(Placed {
+            catalog.insert(Arc::new(StreamRecord {
                 id: StreamId(id),
                 account: "A".into(),
                 group: *group,
@@ -367,54 +381,57 @@ mod tests {
                 moves: Moves::default(),
             }));
         }
-        names
+        catalog
     }
 
-    fn moving(names: &Names, members: &Members) -> Vec<u64> {
-        misplaced(names, members)
+    fn misplaced_ids(catalog: &StreamCatalog, members: &Members) -> Vec<u64> {
+        misplaced(catalog, members)
             .iter()
-            .map(|placed| placed.id.0)
+            .map(|record| record.id.0)
             .collect()
     }
 
     #[test]
     fn the_group_with_the_fewest_streams_is_taken() {
         let (members, one, three) = (cluster(), config(1, &[], &[]), config(3, &[], &[]));
-        let names = names(&[(16, &one), (18, &one), (19, &three)]);
+        let catalog = catalog_of(&[(16, &one), (18, &one), (19, &three)]);
         assert_eq!(
-            best(&members, &names, &Pending::default(), &one, |_| true),
+            best_group(&members, &catalog, &PendingPlacements::default(), &one, |_| true),
             Some(17)
         );
         assert_eq!(
-            best(&members, &names, &Pending::default(), &one, |id| id != 2),
+            best_group(&members, &catalog, &PendingPlacements::default(), &one, |id| id
+                != 2),
             Some(16)
         );
         assert_eq!(
-            best(&members, &names, &Pending::default(), &three, |_| true),
+            best_group(&members, &catalog, &PendingPlacements::default(), &three, |_| {
+                true
+            }),
             Some(20)
         );
         assert_eq!(
-            best(
+            best_group(
                 &members,
-                &names,
-                &Pending::default(),
+                &catalog,
+                &PendingPlacements::default(),
                 &config(5, &[], &[]),
                 |_| true
             ),
             None
         );
-        assert!(moving(&names, &members).is_empty());
+        assert!(misplaced_ids(&catalog, &members).is_empty());
     }
 
     #[test]
-    fn tags_are_those_of_all_members() {
+    fn every_member_must_have_the_placement_tags() {
         let members = cluster();
-        let names = Names::default();
+        let catalog = StreamCatalog::default();
         let best = |replicas, tags: &[&str]| {
-            best(
+            best_group(
                 &members,
-                &names,
-                &Pending::default(),
+                &catalog,
+                &PendingPlacements::default(),
                 &config(replicas, tags, &[]),
                 |_| true,
             )
@@ -423,72 +440,81 @@ mod tests {
         assert_eq!(best(3, &["ssd"]), Some(19));
         assert_eq!(best(3, &["az:2"]), None);
         assert_eq!(best(1, &["az:4"]), None);
-        assert_eq!(able(&members, &config(1, &["az:3"], &[])), [3]);
+        assert_eq!(eligible_nodes(&members, &config(1, &["az:3"], &[])), [3]);
     }
 
     #[test]
-    fn a_stream_that_is_pinned_to_a_zone_keeps_no_other_there() {
+    fn zone_pinned_stream_does_not_pin_others_in_its_group() {
         let mut members = cluster();
         members.put_zones("aaabc");
         let (pinned, free) = (config(3, &["mainstem.zone:a"], &[]), config(3, &[], &[]));
-        let names = names(&[(19, &pinned), (19, &free), (20, &free)]);
-        assert_eq!(moving(&names, &members), [2], "group 20 moves as a whole");
-        assert_eq!(best(&members, &names, &Pending::default(), &free, |_| true), None);
+        let catalog = catalog_of(&[(19, &pinned), (19, &free), (20, &free)]);
         assert_eq!(
-            best(&members, &names, &Pending::default(), &pinned, |_| true),
+            misplaced_ids(&catalog, &members),
+            [2],
+            "group 20 moves as a whole"
+        );
+        assert_eq!(
+            best_group(&members, &catalog, &PendingPlacements::default(), &free, |_| true),
+            None
+        );
+        assert_eq!(
+            best_group(&members, &catalog, &PendingPlacements::default(), &pinned, |_| {
+                true
+            }),
             Some(20)
         );
     }
 
     #[test]
-    fn what_does_not_fit_moves() {
+    fn streams_in_unfitting_groups_are_misplaced() {
         let members = cluster();
         let (wants_three, wants_two) = (config(3, &[], &[]), config(1, &["az:2"], &[]));
-        let names = names(&[(16, &wants_three), (16, &wants_two), (17, &wants_two)]);
-        assert_eq!(moving(&names, &members), [1, 2]);
+        let catalog = catalog_of(&[(16, &wants_three), (16, &wants_two), (17, &wants_two)]);
+        assert_eq!(misplaced_ids(&catalog, &members), [1, 2]);
     }
 
     #[test]
-    fn a_move_that_nobody_can_end_holds_up_no_other() {
+    fn move_without_a_source_quorum_takes_no_slot() {
         let (members, three) = (cluster(), config(3, &[], &[]));
-        let mut names = names(&[(16, &three), (17, &three)]);
-        let all: Vec<_> = names.all().cloned().collect();
-        for placed in all {
+        let mut catalog = catalog_of(&[(16, &three), (17, &three)]);
+        let all: Vec<_> = catalog.all().cloned().collect();
+        for record in all {
             let moves = Moves {
-                begun: 1,
+                last_move_id: 1,
                 to: Some(19),
-                came_by: 0,
+                arrival_move_id: 0,
             };
-            names.insert(Arc::new(Placed {
+            catalog.insert(Arc::new(StreamRecord {
                 moves,
-                ..Placed::clone(&placed)
+                ..StreamRecord::clone(&record)
             }));
         }
-        assert_eq!(under_way(&names, &members, |_| true), 2);
-        assert_eq!(under_way(&names, &members, |id| id != 2), 1);
+        assert_eq!(active_move_count(&catalog, &members, |_| true), 2);
+        assert_eq!(active_move_count(&catalog, &members, |id| id != 2), 1);
     }
 
     #[test]
-    fn a_stream_that_is_to_be_alone_is() {
+    fn dedicated_stream_gets_its_own_group() {
         let members = cluster();
         let (alone, other) = (
             config(3, &[], &[(GROUP_KEY, DEDICATED)]),
             config(3, &[], &[(GROUP_KEY, "shared")]),
         );
-        let shared = names(&[(19, &other), (19, &alone)]);
-        assert_eq!(moving(&shared, &members), [2]);
+        let shared = catalog_of(&[(19, &other), (19, &alone)]);
+        assert_eq!(misplaced_ids(&shared, &members), [2]);
         assert_eq!(
-            best(&members, &shared, &Pending::default(), &alone, |_| true),
+            best_group(&members, &shared, &PendingPlacements::default(), &alone, |_| true),
             Some(20)
         );
-        let apart = names(&[(19, &other), (20, &alone)]);
-        assert!(moving(&apart, &members).is_empty());
+        let apart = catalog_of(&[(19, &other), (20, &alone)]);
+        assert!(misplaced_ids(&apart, &members).is_empty());
         assert_eq!(
-            best(&members, &apart, &Pending::default(), &other, |_| true),
+            best_group(&members, &apart, &PendingPlacements::default(), &other, |_| true),
             Some(19)
         );
         assert_eq!(
-            best(&members, &apart, &Pending::default(), &alone, |_| true),
+            best_group(&members, &apart, &PendingPlacements::default(), &alone, |_| true),
             None
         );
     }

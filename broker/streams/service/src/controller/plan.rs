@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use mainstem_storage::Kept;
+use mainstem_storage::Durability;
 
 use crate::meta::Members;
 
 /// A group to be created.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
-    pub(crate) kept: Kept,
+pub(crate) struct PlannedGroup {
+    pub(crate) durability: Durability,
     pub(crate) members: BTreeSet<u64>,
 }
 
@@ -21,12 +21,12 @@ const REPLICAS: [usize; 2] = [3, 5];
 /// Replicated groups are created on sets of neighbours in the ring of nodes. There are `groups_per_node` fsynced groups per node
 /// with three replicas, and one per node with five. Each set also gets a memory group and an async group. Existing groups count
 /// whatever their members are now.
-pub(crate) fn missing(members: &Members, groups_per_node: usize) -> Vec<Wanted> {
+pub(crate) fn missing(members: &Members, groups_per_node: usize) -> Vec<PlannedGroup> {
     let nodes = members.active_by_zone();
     let mut missing = Vec::new();
     for node in &nodes {
-        for kept in [Kept::Synced, Kept::Memory, Kept::Async] {
-            top_up(members, &mut missing, kept, &[BTreeSet::from([*node])], 1);
+        for durability in [Durability::Synced, Durability::Memory, Durability::Async] {
+            top_up(members, &mut missing, durability, &[BTreeSet::from([*node])], 1);
         }
     }
     for replicas in REPLICAS {
@@ -41,9 +41,9 @@ pub(crate) fn missing(members: &Members, groups_per_node: usize) -> Vec<Wanted> 
             1
         };
         let synced = per_node.max(1) * nodes.len();
-        top_up(members, &mut missing, Kept::Synced, &sets, synced);
-        top_up(members, &mut missing, Kept::Memory, &sets, sets.len());
-        top_up(members, &mut missing, Kept::Async, &sets, sets.len());
+        top_up(members, &mut missing, Durability::Synced, &sets, synced);
+        top_up(members, &mut missing, Durability::Memory, &sets, sets.len());
+        top_up(members, &mut missing, Durability::Async, &sets, sets.len());
     }
     missing
 }
@@ -51,35 +51,41 @@ pub(crate) fn missing(members: &Members, groups_per_node: usize) -> Vec<Wanted> 
 /// Returns the sets of `size` neighbours: one starting at each node, or a single one if it includes all nodes. A neighbour whose
 /// zone is full is skipped.
 fn ring(members: &Members, nodes: &[u64], size: usize) -> Vec<BTreeSet<u64>> {
-    let begin = match nodes.len() {
+    let set_count = match nodes.len() {
         few if few < size => 0,
         same if same == size => 1,
         many => many,
     };
     let set = |first: usize| members.spread(&[&nodes[first..], &nodes[..first]].concat(), size);
-    (0..begin).map(set).collect()
+    (0..set_count).map(set).collect()
 }
 
 /// Adds groups until there are `count` of this mode and size, each on the set that has the fewest.
-fn top_up(members: &Members, missing: &mut Vec<Wanted>, kept: Kept, sets: &[BTreeSet<u64>], count: usize) {
+fn top_up(
+    members: &Members,
+    missing: &mut Vec<PlannedGroup>,
+    durability: Durability,
+    sets: &[BTreeSet<u64>],
+    count: usize,
+) {
     let Some(replicas) = sets.first().map(BTreeSet::len) else {
         return;
     };
     let alike: Vec<_> = members
         .groups()
-        .filter(|group| group.kept == kept && group.replicas == replicas)
+        .filter(|group| group.durability == durability && group.replicas == replicas)
         // A single-replica group counts only for its own node.
         .filter(|group| replicas > 1 || sets.contains(&group.members))
         .collect();
-    let of_set = |set: &BTreeSet<u64>| alike.iter().filter(|group| group.members == *set).count();
-    let mut counts: Vec<usize> = sets.iter().map(of_set).collect();
+    let count_on_set = |set: &BTreeSet<u64>| alike.iter().filter(|group| group.members == *set).count();
+    let mut counts: Vec<usize> = sets.iter().map(count_on_set).collect();
     for _ in alike.len()..count {
         let Some(least) = (0..sets.len()).min_by_key(|at| counts[*at]) else {
             return;
         };
         counts[least] += 1;
-        missing.push(Wanted {
-            kept,
+        missing.push(PlannedGroup {
+            durability,
             members: sets[least].clone(),
         });
     }
@@ -101,10 +107,10 @@ mod tests {
         members
     }
 
-    fn count(missing: &[Wanted], kept: Kept, size: usize) -> usize {
+    fn count(missing: &[PlannedGroup], durability: Durability, size: usize) -> usize {
         let fitting = missing
             .iter()
-            .filter(|wanted| wanted.kept == kept && wanted.members.len() == size);
+            .filter(|wanted| wanted.durability == durability && wanted.members.len() == size);
         fitting.count()
     }
 
@@ -118,30 +124,30 @@ mod tests {
     #[test]
     fn three_nodes_share_groups() {
         let missing = missing(&cluster(&[3, 1, 2]), 2);
-        assert_eq!(count(&missing, Kept::Synced, 3), 6);
-        assert_eq!(count(&missing, Kept::Memory, 3), 1);
-        assert_eq!(count(&missing, Kept::Async, 3), 1);
-        assert_eq!(count(&missing, Kept::Synced, 1), 3);
+        assert_eq!(count(&missing, Durability::Synced, 3), 6);
+        assert_eq!(count(&missing, Durability::Memory, 3), 1);
+        assert_eq!(count(&missing, Durability::Async, 3), 1);
+        assert_eq!(count(&missing, Durability::Synced, 1), 3);
     }
 
     #[test]
     fn five_nodes_are_a_ring() {
         let missing = missing(&cluster(&[1, 2, 3, 4, 5]), 2);
-        assert_eq!(count(&missing, Kept::Synced, 3), 10);
-        assert_eq!(count(&missing, Kept::Synced, 5), 5);
+        assert_eq!(count(&missing, Durability::Synced, 3), 10);
+        assert_eq!(count(&missing, Durability::Synced, 5), 5);
         let of_one = missing
             .iter()
-            .filter(|wanted| wanted.kept == Kept::Memory && wanted.members.len() == 3);
+            .filter(|wanted| wanted.durability == Durability::Memory && wanted.members.len() == 3);
         let sets: BTreeSet<_> = of_one.map(|wanted| wanted.members.clone()).collect();
         assert_eq!(sets.len(), 5);
     }
 
     #[test]
-    fn what_is_there_is_not_missing() {
+    fn existing_groups_are_not_planned_again() {
         let mut members = cluster(&[1, 2, 3]);
         for wanted in missing(&members, 2) {
             let id = members.next_group();
-            members.put_group(GroupRecord::new(id, wanted.kept, wanted.members));
+            members.put_group(GroupRecord::new(id, wanted.durability, wanted.members));
         }
         assert_eq!(missing(&members, 2), []);
     }

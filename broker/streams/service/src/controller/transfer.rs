@@ -9,19 +9,19 @@ use tokio::time::Instant;
 
 use super::Controller;
 use crate::error::Error;
-use crate::peers::{Answered, Peers, Question};
-use crate::replicas::groups::Member;
-use crate::replicas::lane::META;
+use crate::peers::{PeerRequest, PeerResponse, Peers};
+use crate::replica_manager::groups::Member;
+use crate::replica_manager::replica::META;
 
 /// Time for which leader balancing leaves a group alone after a requested transfer.
-const HOLD: Duration = Duration::from_secs(60);
+const PIN_DURATION: Duration = Duration::from_secs(60);
 
 /// Timeout for notifying a member of that pin.
-const TELL_TIMEOUT: Duration = Duration::from_millis(500);
+const PIN_NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Constraints on the new leader in a transfer. Empty fields match any node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Placement {
+pub struct LeaderPlacement {
     /// A node name. If set, the other fields are ignored.
     pub preferred: Box<str>,
     pub cluster: Box<str>,
@@ -32,11 +32,11 @@ pub struct Placement {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StepDownError {
     #[error("preferred server {0:?} not known")]
-    Unknown(Box<str>),
+    UnknownNode(Box<str>),
     #[error("preferred server {0:?} is already leader")]
-    Leads(Box<str>),
+    AlreadyLeader(Box<str>),
     #[error("no replacement peer connected")]
-    Nobody,
+    NoCandidate,
     /// [`Error::NotAvailable`]: this node is not the leader, or the successor did not take over.
     #[error(transparent)]
     Failed(#[from] Error),
@@ -44,19 +44,19 @@ pub enum StepDownError {
 
 /// Groups that are exempt from leader balancing, each until a deadline.
 #[derive(Default)]
-pub(super) struct Held(Mutex<BTreeMap<u32, Instant>>);
+pub(super) struct PinnedLeaders(Mutex<BTreeMap<u32, Instant>>);
 
-impl Held {
-    fn hold(&self, group: u32) {
-        let mut held = self.0.lock();
-        held.insert(group, Instant::now() + HOLD);
+impl PinnedLeaders {
+    fn pin(&self, group: u32) {
+        let mut pinned = self.0.lock();
+        pinned.insert(group, Instant::now() + PIN_DURATION);
     }
 
-    pub(super) fn is_held(&self, group: u32) -> bool {
-        let mut held = self.0.lock();
+    pub(super) fn is_pinned(&self, group: u32) -> bool {
+        let mut pinned = self.0.lock();
         let now = Instant::now();
-        held.retain(|_, until| *until > now);
-        held.contains_key(&group)
+        pinned.retain(|_, until| *until > now);
+        pinned.contains_key(&group)
     }
 }
 
@@ -70,22 +70,26 @@ impl Controller {
         &self,
         account: &str,
         stream: &str,
-        placement: &Placement,
+        placement: &LeaderPlacement,
     ) -> Result<(), StepDownError> {
-        let (_, lane) = self.service()?.locate(account, stream)?;
-        self.hand_over(&lane.group, placement).await
+        let (_, replica) = self.service()?.locate(account, stream)?;
+        self.transfer_on_request(&replica.group, placement).await
     }
 
     /// Transfers leadership of the metadata group.
     ///
     /// # Errors
     /// Leadership did not change, as far as this node knows.
-    pub async fn step_down_names(&self, placement: &Placement) -> Result<(), StepDownError> {
-        self.hand_over(&self.meta_group, placement).await
+    pub async fn step_down_metadata(&self, placement: &LeaderPlacement) -> Result<(), StepDownError> {
+        self.transfer_on_request(&self.meta_group, placement).await
     }
 
     #[crate::boxed]
-    async fn hand_over(&self, group: &Group, placement: &Placement) -> Result<(), StepDownError> {
+    async fn transfer_on_request(
+        &self,
+        group: &Group,
+        placement: &LeaderPlacement,
+    ) -> Result<(), StepDownError> {
         let Some(peers) = &self.peers else {
             return Err(Error::NotAvailable.into());
         };
@@ -97,19 +101,19 @@ impl Controller {
             return Err(Error::NotAvailable.into());
         }
         let own = peers.node_id();
-        let fits = |member: &Member| self.fits(member, placement, peers.cluster());
+        let fits = |member: &Member| self.matches_placement(member, placement, peers.cluster());
         let to = successor(own, &members, &placement.preferred, fits)?;
         let number = group.id().0;
         if number != META {
-            self.hold_everywhere(peers, number, &members).await;
+            self.pin_leader_everywhere(peers, number, &members).await;
         }
-        self.transfer(group, to).await.map_err(|error| {
+        self.transfer_leadership(group, to).await.map_err(|error| {
             tracing::warn!(group = number, to, %error, "leadership transfer failed");
             Error::NotAvailable.into()
         })
     }
 
-    fn fits(&self, member: &Member, placement: &Placement, cluster: &str) -> bool {
+    fn matches_placement(&self, member: &Member, placement: &LeaderPlacement, cluster: &str) -> bool {
         let has_tags = self.meta.with_members(|members| {
             let tags = members.node(member.node).map_or(&[][..], |node| &node.tags);
             placement.tags.iter().all(|tag| tags.contains(tag))
@@ -118,14 +122,14 @@ impl Controller {
     }
 
     /// Pins the group's leadership on all members, so that the new leader does not balance it back.
-    async fn hold_everywhere(&self, peers: &Peers, group: u32, members: &[Member]) {
-        self.hold(group);
+    async fn pin_leader_everywhere(&self, peers: &Peers, group: u32, members: &[Member]) {
+        self.pin(group);
         let others = members.iter().filter(|member| member.node != peers.node_id());
         for other in others.filter(|member| member.is_connected) {
-            let told = peers.ask::<u64>(other.node, &Question::Hold { group });
+            let response = peers.request::<u64>(other.node, &PeerRequest::PinLeadership { group });
             if !matches!(
-                tokio::time::timeout(TELL_TIMEOUT, told).await,
-                Ok(Answered::Done(_))
+                tokio::time::timeout(PIN_NOTIFY_TIMEOUT, response).await,
+                Ok(PeerResponse::Done(_))
             ) {
                 tracing::debug!(
                     group,
@@ -137,8 +141,8 @@ impl Controller {
     }
 
     /// Exempts a group from leader balancing for [`PIN_DURATION`].
-    pub(crate) fn hold(&self, group: u32) {
-        self.held.hold(group);
+    pub(crate) fn pin(&self, group: u32) {
+        self.held.pin(group);
     }
 }
 
@@ -154,10 +158,10 @@ fn successor(
             .iter()
             .find(|member| member.is_voter && *member.name == *preferred);
         return match named {
-            Some(member) if member.node == own => Err(StepDownError::Leads(preferred.into())),
+            Some(member) if member.node == own => Err(StepDownError::AlreadyLeader(preferred.into())),
             Some(member) if member.is_connected => Ok(member.node),
-            Some(_) => Err(StepDownError::Nobody),
-            None => Err(StepDownError::Unknown(preferred.into())),
+            Some(_) => Err(StepDownError::NoCandidate),
+            None => Err(StepDownError::UnknownNode(preferred.into())),
         };
     }
     let others = members.iter().filter(|member| member.node != own);
@@ -165,7 +169,7 @@ fn successor(
         .filter(|member| member.is_voter && member.is_connected && fits(member))
         .min_by_key(|member| member.lag.unwrap_or(u64::MAX))
         .map(|member| member.node)
-        .ok_or(StepDownError::Nobody)
+        .ok_or(StepDownError::NoCandidate)
 }
 
 #[cfg(test)]
@@ -187,34 +191,40 @@ mod tests {
     }
 
     #[test]
-    fn the_one_that_lacks_least_takes_over() {
+    fn voter_with_least_lag_takes_over() {
         assert_eq!(successor(1, &three(), "", |_| true), Ok(3));
         assert_eq!(successor(1, &three(), "", |member| member.node == 2), Ok(2));
     }
 
     #[test]
-    fn the_one_that_is_named_takes_over() {
-        let ask = |name: &str| successor(1, &three(), name, |_| true);
-        assert_eq!(ask("n2"), Ok(2));
-        assert_eq!(ask("n1"), Err(StepDownError::Leads("n1".into())));
-        let unknown = ask("n4").unwrap_err();
+    fn preferred_node_takes_over() {
+        let pick = |name: &str| successor(1, &three(), name, |_| true);
+        assert_eq!(pick("n2"), Ok(2));
+        assert_eq!(pick("n1"), Err(StepDownError::AlreadyLeader("n1".into())));
+        let unknown = pick("n4").unwrap_err();
         assert_eq!(unknown.to_string(), r#"preferred server "n4" not known"#);
     }
 
     #[test]
-    fn nobody_takes_over_who_is_away_or_has_no_say() {
+    fn offline_nodes_and_learners_cannot_take_over() {
         let mut members = three();
         members[1].is_voter = false;
         members[2].is_connected = false;
-        assert_eq!(successor(1, &members, "", |_| true), Err(StepDownError::Nobody));
-        assert_eq!(successor(1, &members, "n3", |_| true), Err(StepDownError::Nobody));
+        assert_eq!(
+            successor(1, &members, "", |_| true),
+            Err(StepDownError::NoCandidate)
+        );
+        assert_eq!(
+            successor(1, &members, "n3", |_| true),
+            Err(StepDownError::NoCandidate)
+        );
     }
 
     #[test]
-    fn a_group_is_held_alone() {
-        let held = Held::default();
-        held.hold(16);
-        assert!(held.is_held(16));
-        assert!(!held.is_held(17));
+    fn pin_applies_to_one_group_only() {
+        let pinned = PinnedLeaders::default();
+        pinned.pin(16);
+        assert!(pinned.is_pinned(16));
+        assert!(!pinned.is_pinned(17));
     }
 }

@@ -5,69 +5,69 @@ use std::collections::BTreeSet;
 use mainstem_raft::Membership;
 
 use super::Controller;
-use super::step::{Reach, Step};
+use super::step::{MemberHealth, MembershipStep};
 use crate::meta::Members;
 
 const MAX_VOTERS: usize = 5;
 
 /// Maximum membership steps per controller pass.
-const STEPS: usize = 8;
+const MAX_STEPS_PER_PASS: usize = 8;
 
 /// The inputs for choosing the next membership step.
-struct Look<'a, C, N> {
+struct VoterPlanner<'a, C, N> {
     nodes: &'a Members,
     members: &'a Membership,
-    reach: Reach<C, N>,
+    health: MemberHealth<C, N>,
 }
 
-impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
-    fn step(&self) -> Option<Step> {
+impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
+    fn step(&self) -> Option<MembershipStep> {
         let members = self.members;
         if members.is_changing {
-            return Some(Step::SetVoters(members.coming.clone()));
+            return Some(MembershipStep::SetVoters(members.target_voters.clone()));
         }
-        let is_new = |id: &u64| !members.addresses.contains_key(id) && (self.reach.is_connected)(*id);
+        let is_new = |id: &u64| !members.addresses.contains_key(id) && (self.health.is_connected)(*id);
         if let Some(new) = self.nodes.nodes().map(|node| node.id).find(is_new) {
-            return Some(Step::Add(new));
+            return Some(MembershipStep::Add(new));
         }
         let voters = self.voters();
         if voters != members.voters {
-            let mut heirs = voters.intersection(&members.voters).peekable();
-            if !voters.contains(&self.reach.own) && heirs.peek().is_some() {
-                return heirs
-                    .find(|id| self.reach.is_able(**id))
+            let mut successors = voters.intersection(&members.voters).peekable();
+            if !voters.contains(&self.health.own) && successors.peek().is_some() {
+                return successors
+                    .find(|id| self.health.is_ready(**id))
                     .copied()
-                    .map(Step::HandOver);
+                    .map(MembershipStep::HandOver);
             }
             // The leader remains a voter until another voter can take over.
             let mut voters = voters;
-            voters.insert(self.reach.own);
-            let is_safe = self.reach.has_majority(&voters) && self.reach.has_majority(&members.voters);
-            return is_safe.then_some(Step::SetVoters(voters));
+            voters.insert(self.health.own);
+            let is_safe = self.health.has_majority(&voters) && self.health.has_majority(&members.voters);
+            return is_safe.then_some(MembershipStep::SetVoters(voters));
         }
-        let gone = members.learners.iter().copied();
+        let removed = members.learners.iter().copied();
         // A learner without a node record is not dropped: it is about to announce itself.
-        let is_gone = |id: &u64| self.nodes.node(*id).is_some() && !self.nodes.is_there(*id);
-        let gone: BTreeSet<u64> = gone.filter(is_gone).collect();
-        (!gone.is_empty()).then_some(Step::Drop(gone))
+        let is_removed = |id: &u64| self.nodes.node(*id).is_some() && !self.nodes.is_member(*id);
+        let removed: BTreeSet<u64> = removed.filter(is_removed).collect();
+        (!removed.is_empty()).then_some(MembershipStep::Drop(removed))
     }
 
     /// Returns the target set of voters. A voter stays while it is a cluster member, and a departing one until it can be
     /// replaced.
     fn voters(&self) -> BTreeSet<u64> {
-        let now = &self.members.voters;
-        let is_gone = |id: &u64| self.nodes.node(*id).is_some() && !self.nodes.is_there(*id);
-        let mut voters: BTreeSet<u64> = now.iter().copied().filter(|id| !is_gone(id)).collect();
-        let able = self.members.learners.iter().copied();
-        let mut able: Vec<u64> = able
-            .filter(|id| self.nodes.is_active(*id) && self.reach.is_able(*id))
+        let current = &self.members.voters;
+        let is_removed = |id: &u64| self.nodes.node(*id).is_some() && !self.nodes.is_member(*id);
+        let mut voters: BTreeSet<u64> = current.iter().copied().filter(|id| !is_removed(id)).collect();
+        let eligible = self.members.learners.iter().copied();
+        let mut eligible: Vec<u64> = eligible
+            .filter(|id| self.nodes.is_active(*id) && self.health.is_ready(*id))
             .collect();
-        able.reverse();
+        eligible.reverse();
         let is_leaving = |id: &u64| self.nodes.node(*id).is_some() && !self.nodes.is_active(*id);
         let leaving: Vec<u64> = voters.iter().copied().filter(is_leaving).collect();
         let mut leaving = leaving.into_iter();
         while let Some(id) = leaving.next() {
-            let next = able.pop();
+            let next = eligible.pop();
             // An even count tolerates no more failures than one fewer. Without replacements, two voters leave together or none
             // does.
             if next.is_none() && voters.len() % 2 == 1 {
@@ -77,42 +77,42 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
             voters.remove(&id);
             voters.extend(next);
         }
-        let most = self.nodes.active().count().min(MAX_VOTERS);
-        let wanted = most.saturating_sub((most + 1) % 2).max(1);
+        let max = self.nodes.active().count().min(MAX_VOTERS);
+        let wanted = max.saturating_sub((max + 1) % 2).max(1);
         while voters.len() < wanted {
-            let Some(next) = able.pop() else { break };
+            let Some(next) = eligible.pop() else { break };
             voters.insert(next);
         }
         // Drop surplus voters: four that bootstrapped together tolerate no more failures than three.
         while voters.len() > wanted.max(3) {
-            let others = || voters.iter().rev().filter(|id| **id != self.reach.own);
-            let worst = others().find(|id| is_leaving(id) || !self.reach.is_able(**id));
+            let others = || voters.iter().rev().filter(|id| **id != self.health.own);
+            let worst = others().find(|id| is_leaving(id) || !self.health.is_ready(**id));
             let Some(one) = worst.or_else(|| others().next()).copied() else {
                 break;
             };
             voters.remove(&one);
         }
         match voters.is_empty() {
-            true => now.clone(),
+            true => current.clone(),
             false => self.across_zones(voters),
         }
     }
 
     /// Exchanges voters, or keeps only three, if that spreads them better. The leader and current voters are preferred.
     fn across_zones(&self, voters: BTreeSet<u64>) -> BTreeSet<u64> {
-        let (nodes, reach) = (self.nodes, &self.reach);
+        let (nodes, health) = (self.nodes, &self.health);
         if !nodes.all_have_zones() || nodes.zone_excess(&voters) == 0 {
             return voters;
         }
         let replicas = self.members.addresses.keys().copied();
         let mut candidates: Vec<u64> = replicas
-            .filter(|id| voters.contains(id) || (nodes.is_active(*id) && reach.is_able(*id)))
+            .filter(|id| voters.contains(id) || (nodes.is_active(*id) && health.is_ready(*id)))
             .collect();
         candidates.sort_by_key(|id| {
             (
-                *id != reach.own,
+                *id != health.own,
                 !self.members.voters.contains(id),
-                !reach.is_able(*id),
+                !health.is_ready(*id),
             )
         });
         if nodes.three_are_safer(&candidates, voters.len()) {
@@ -127,34 +127,34 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
 
 impl Controller {
     /// On the metadata leader, adds every node to the metadata group and adjusts its voters, a few steps per call.
-    pub(super) async fn look_after_names(&self) {
-        for _ in 0..STEPS {
-            if !self.step_names().await {
+    pub(super) async fn adjust_metadata_members(&self) {
+        for _ in 0..MAX_STEPS_PER_PASS {
+            if !self.step_metadata_members().await {
                 return;
             }
         }
     }
 
     /// Takes one membership step. Returns false if there is none, or it failed.
-    async fn step_names(&self) -> bool {
-        let Some(reach) = self.reach(&self.meta_group) else {
+    async fn step_metadata_members(&self) -> bool {
+        let Some(health) = self.member_health(&self.meta_group) else {
             return false;
         };
         let members = self.meta_group.members();
         let step = self.meta.with_members(|nodes| {
-            let look = Look {
+            let planner = VoterPlanner {
                 nodes,
                 members: &members,
-                reach,
+                health,
             };
-            look.step()
+            planner.step()
         });
         let Some(step) = step else { return false };
-        let taken = self.take(&self.meta_group, step).await;
-        if let Err(error) = &taken {
+        let result = self.execute_membership_step(&self.meta_group, step).await;
+        if let Err(error) = &result {
             tracing::warn!(%error, "metadata group membership change was not confirmed");
         }
-        taken.is_ok()
+        result.is_ok()
     }
 }
 
@@ -187,25 +187,25 @@ mod tests {
         }
     }
 
-    fn step(nodes: &Members, members: &Membership, down: &[u64]) -> Option<Step> {
-        let look = Look {
+    fn step(nodes: &Members, members: &Membership, down: &[u64]) -> Option<MembershipStep> {
+        let planner = VoterPlanner {
             nodes,
             members,
-            reach: Reach {
+            health: MemberHealth {
                 own: 1,
                 is_connected: |id| !down.contains(&id),
-                is_near: |id| !down.contains(&id),
+                is_caught_up: |id| !down.contains(&id),
             },
         };
-        look.step()
+        planner.step()
     }
 
-    fn voters(ids: &[u64]) -> Option<Step> {
-        Some(Step::SetVoters(ids.iter().copied().collect()))
+    fn voters(ids: &[u64]) -> Option<MembershipStep> {
+        Some(MembershipStep::SetVoters(ids.iter().copied().collect()))
     }
 
     #[test]
-    fn they_are_an_odd_number() {
+    fn voter_count_is_odd() {
         assert_eq!(step(&nodes(&[1]), &membership(&[1], &[]), &[]), None);
         assert_eq!(step(&nodes(&[1, 2]), &membership(&[1], &[2]), &[]), None);
         assert_eq!(
@@ -232,16 +232,16 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_there_gets_the_names_first() {
+    fn connected_node_is_added_as_a_learner_first() {
         assert_eq!(
             step(&nodes(&[1, 2]), &membership(&[1], &[]), &[]),
-            Some(Step::Add(2))
+            Some(MembershipStep::Add(2))
         );
         assert_eq!(step(&nodes(&[1, 2]), &membership(&[1], &[]), &[2]), None);
     }
 
     #[test]
-    fn who_is_gone_is_replaced() {
+    fn removed_voter_is_replaced() {
         let mut four = nodes(&[1, 2, 3, 4]);
         four.set_state(3, NodeState::Gone);
         let members = membership(&[1, 2, 3], &[4]);
@@ -250,17 +250,17 @@ mod tests {
         assert_eq!(step(&four, &members, &[3, 4]), voters(&[1, 2]));
         assert_eq!(
             step(&four, &membership(&[1, 2, 4], &[3]), &[3]),
-            Some(Step::Drop([3].into()))
+            Some(MembershipStep::Drop([3].into()))
         );
     }
 
     #[test]
-    fn who_leaves_hands_over_first() {
+    fn leaving_leader_transfers_leadership_first() {
         let mut four = nodes(&[1, 2, 3, 4]);
         four.set_state(1, NodeState::Leaving);
         assert_eq!(
             step(&four, &membership(&[1, 2, 3], &[4]), &[]),
-            Some(Step::HandOver(2))
+            Some(MembershipStep::HandOver(2))
         );
         let mut three = nodes(&[1, 2, 3]);
         three.set_state(1, NodeState::Draining);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_drained_leave_the_vote_to_the_others() {
+    fn draining_nodes_stop_voting() {
         let mut five = nodes(&[1, 2, 3, 4, 5]);
         five.set_state(2, NodeState::Draining);
         let all = membership(&[1, 2, 3, 4, 5], &[]);
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_voter_leaves_when_another_one_has_its_place() {
+    fn only_voter_leaves_once_it_is_replaced() {
         for state in [NodeState::Leaving, NodeState::Draining] {
             let mut two = nodes(&[1, 2]);
             two.set_state(1, state);
@@ -294,7 +294,7 @@ mod tests {
             assert_eq!(step(&two, &membership(&[1], &[2]), &[]), voters(&[1, 2]));
             assert_eq!(
                 step(&two, &membership(&[1, 2], &[]), &[]),
-                Some(Step::HandOver(2))
+                Some(MembershipStep::HandOver(2))
             );
             two.set_state(1, NodeState::Active);
             two.set_state(2, state);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_is_not_given_up() {
+    fn no_step_loses_the_quorum() {
         let mut five = nodes(&[1, 2, 3, 4, 5]);
         five.set_state(5, NodeState::Gone);
         let members = membership(&[1, 2, 3, 4, 5], &[]);

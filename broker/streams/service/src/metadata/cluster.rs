@@ -10,61 +10,61 @@ use crate::command::StreamId;
 use crate::config::{PersistMode, Storage, StreamConfig};
 use crate::error::Error;
 use crate::handle::StreamRef;
-use crate::meta::{Members, Placed};
-use crate::peers::{Answered, Question};
+use crate::meta::{Members, StreamRecord};
+use crate::peers::{PeerRequest, PeerResponse};
 use crate::proposer::Leader;
-use crate::replicas::groups;
-use crate::replicas::lane::Lane;
-use crate::types::{ClusterInfo, InfoOptions, Replica, StreamInfo, StreamSummary};
-use mainstem_storage::Kept;
+use crate::replica_manager::groups;
+use crate::replica_manager::replica::Replica;
+use crate::types::{ClusterInfo, InfoOptions, ReplicaInfo, StreamInfo, StreamSummary};
+use mainstem_storage::Durability;
 
 /// Time that a request waits for its group to have a leader. An election takes one to two seconds.
-pub(crate) const LEADER_PATIENCE: Duration = Duration::from_secs(4);
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Interval between checks for a newly added group.
-const GROUP_LOOK: Duration = Duration::from_millis(20);
+const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Maximum streams per describe request to a peer.
-const DESCRIBED: usize = 1024;
+const DESCRIBE_BATCH_SIZE: usize = 1024;
 
 /// The location of a stream's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
-    Here,
+pub enum LeaderLocation {
+    Local,
     /// The peer with this node ID.
-    There(u64),
+    Remote(u64),
     /// No reachable leader is known.
-    Nowhere,
+    Unknown,
 }
 
-impl From<Leader> for Place {
+impl From<Leader> for LeaderLocation {
     fn from(leader: Leader) -> Self {
         match leader {
-            Leader::Here => Self::Here,
-            Leader::There(node) => Self::There(node),
-            Leader::Nobody => Self::Nowhere,
+            Leader::Local => Self::Local,
+            Leader::Remote(node) => Self::Remote(node),
+            Leader::Unknown => Self::Unknown,
         }
     }
 }
 
 impl Streams {
     /// Whether this node is or was part of a cluster. If so, it must never bootstrap one.
-    pub async fn has_begun(&self) -> bool {
-        self.meta_group.is_begun().await
+    pub async fn is_bootstrapped(&self) -> bool {
+        self.meta_group.is_initialized().await
     }
 
     /// Bootstraps a cluster of this node and `others`. Call it only when it is certain that none exists yet.
     ///
     /// # Errors
     /// The metadata group cannot be initialized.
-    pub async fn begin_cluster(
+    pub async fn bootstrap_cluster(
         &self,
         others: BTreeMap<u64, String>,
     ) -> Result<(), mainstem_raft::MemberError> {
         let mut founders = others;
         founders.insert(self.node_id(), self.own_address.to_string());
-        self.meta_group.begin(founders).await?;
-        self.gate.is_founder.store(true, Ordering::Relaxed);
+        self.meta_group.initialize(founders).await?;
+        self.format_state.is_founder.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -73,10 +73,10 @@ impl Streams {
         self.controller.nodes()
     }
 
-    pub fn place_of(&self, stream: &StreamRef) -> Place {
+    pub fn leader_location(&self, stream: &StreamRef) -> LeaderLocation {
         match &self.peers {
-            None => Place::Here,
-            Some(_) => self.lanes.leader(stream.group()).into(),
+            None => LeaderLocation::Local,
+            Some(_) => self.replicas.leader(stream.group()).into(),
         }
     }
 
@@ -88,19 +88,19 @@ impl Streams {
         let group = stream.group();
         let all = |members: &Members| members.group(group).map(|group| group.members.clone());
         let all: Vec<u64> = self.meta.with_members(all).into_iter().flatten().collect();
-        let is_there = |node: &u64| *node == peers.node_id() || peers.is_connected(*node);
-        let there = all.iter().copied().filter(is_there).collect();
-        (all, there)
+        let is_reachable = |node: &u64| *node == peers.node_id() || peers.is_connected(*node);
+        let reachable = all.iter().copied().filter(is_reachable).collect();
+        (all, reachable)
     }
 
     /// Returns the ID and address of each connected peer.
-    pub fn others(&self) -> Vec<(u64, Box<str>)> {
+    pub fn connected_peers(&self) -> Vec<(u64, Box<str>)> {
         let Some(peers) = &self.peers else {
             return Vec::new();
         };
         self.meta.with_members(|members| {
-            let there = members.nodes().filter(|node| peers.is_connected(node.id));
-            there.map(|node| (node.id, node.address.clone())).collect()
+            let reachable = members.nodes().filter(|node| peers.is_connected(node.id));
+            reachable.map(|node| (node.id, node.address.clone())).collect()
         })
     }
 
@@ -118,8 +118,8 @@ impl Streams {
     /// Returns when this node became the stream's leader, in nanoseconds since the Unix epoch, or `None` if it is not the
     /// leader.
     pub fn leads_since(&self, stream: &StreamRef) -> Option<u64> {
-        let lane = self.leading_lane(stream.group())?;
-        Some(lane.leads_since_ns.load(Ordering::Relaxed))
+        let replica = self.leading_replica(stream.group())?;
+        Some(replica.leader_since_ns.load(Ordering::Relaxed))
     }
 
     /// Whether this node runs in cluster mode, even if it has no peers yet.
@@ -128,21 +128,21 @@ impl Streams {
     }
 
     /// Locates the leader of the named stream. Returns `None` if this node does not know the stream.
-    pub fn place(&self, account: &str, stream: &str) -> Option<Place> {
+    pub fn leader_location_by_name(&self, account: &str, stream: &str) -> Option<LeaderLocation> {
         let stream = self.registry.find(account, stream)?;
-        Some(self.place_of(&stream))
+        Some(self.leader_location(&stream))
     }
 
     /// Locates a stream's leader, waiting up to [`LEADER_TIMEOUT`] if there is none.
-    pub async fn place_when_led(&self, stream: &StreamRef) -> Place {
-        match self.place_of(stream) {
-            Place::Nowhere => {
-                let led = self.lanes.wait_for_leader(stream.group());
+    pub async fn await_leader_location(&self, stream: &StreamRef) -> LeaderLocation {
+        match self.leader_location(stream) {
+            LeaderLocation::Unknown => {
+                let elected = self.replicas.wait_for_leader(stream.group());
                 // After a timeout, the caller gets `Unknown`.
-                let _ = tokio::time::timeout(LEADER_PATIENCE, led).await;
-                self.place_of(stream)
+                let _ = tokio::time::timeout(LEADER_TIMEOUT, elected).await;
+                self.leader_location(stream)
             }
-            place => place,
+            location => location,
         }
     }
 
@@ -181,10 +181,10 @@ impl Streams {
         if self.peers.is_some() {
             let read = self.meta_group.read_barrier().await;
             read.map_err(|_| Error::NotAvailable)?;
-            self.follow_names();
+            self.sync_registry();
         } else {
             // A restore may be registering its streams.
-            self.follow_all(Default::default);
+            self.sync_streams(Default::default);
         }
         Ok(())
     }
@@ -192,32 +192,32 @@ impl Streams {
     /// Waits up to [`LEADER_TIMEOUT`] for this node to learn of a newly added group.
     pub(super) async fn await_group(&self, group: u32) {
         let known = async {
-            while !self.lanes.knows(group) {
-                tokio::time::sleep(GROUP_LOOK).await;
+            while !self.replicas.knows(group) {
+                tokio::time::sleep(GROUP_POLL_INTERVAL).await;
             }
         };
         // After a timeout, the caller's own lookup fails.
-        let _ = tokio::time::timeout(LEADER_PATIENCE, known).await;
+        let _ = tokio::time::timeout(LEADER_TIMEOUT, known).await;
     }
 
     /// Describes a group's leader and replicas. Returns `None` on a standalone node.
     pub(crate) fn cluster_info(&self, group: u32) -> Option<ClusterInfo> {
         let peers = self.peers.as_ref()?;
-        let leader = match self.lanes.leader(group) {
-            Leader::Here => peers.node_id(),
-            Leader::There(node) => node,
-            Leader::Nobody => 0,
+        let leader = match self.replicas.leader(group) {
+            Leader::Local => peers.node_id(),
+            Leader::Remote(node) => node,
+            Leader::Unknown => 0,
         };
-        let lane = self.leading_lane(group);
-        let lags = lane.as_ref().map(|lane| groups::lags(&lane.group));
-        let since_ns = |lane: &Arc<Lane>| lane.leads_since_ns.load(Ordering::Relaxed);
+        let replica = self.leading_replica(group);
+        let lags = replica.as_ref().map(|replica| groups::lags(&replica.group));
+        let since_ns = |replica: &Arc<Replica>| replica.leader_since_ns.load(Ordering::Relaxed);
         self.meta.with_members(|members| {
             let name = |id: u64| members.node(id).map(|node| node.name.clone());
             let others = members.group(group).into_iter().flat_map(|group| &group.members);
-            let replica = |id: &u64| {
+            let replica_info = |id: &u64| {
                 let offline = *id != peers.node_id() && !peers.is_connected(*id);
                 let lag = lags.as_ref().map(|lags| lags.get(id).copied().flatten());
-                Replica {
+                ReplicaInfo {
                     node: *id,
                     name: name(*id).unwrap_or_default(),
                     offline,
@@ -229,11 +229,11 @@ impl Streams {
             Some(ClusterInfo {
                 name: peers.cluster().into(),
                 group: record.map_or_else(Box::default, |record| {
-                    groups::name(group, record.kept, record.members.len())
+                    groups::name(group, record.durability, record.members.len())
                 }),
                 leader: name(leader),
-                leader_since_ns: lane.as_ref().map_or(0, since_ns),
-                replicas: others.filter(|id| **id != leader).map(replica).collect(),
+                leader_since_ns: replica.as_ref().map_or(0, since_ns),
+                replicas: others.filter(|id| **id != leader).map(replica_info).collect(),
             })
         })
     }
@@ -241,7 +241,7 @@ impl Streams {
     /// Whether this node has a replica of the stream, up to date or not.
     pub fn has_replica(&self, account: &str, stream: &str) -> bool {
         let stream = self.registry.find(account, stream);
-        stream.is_some_and(|stream| self.lanes.get(stream.group()).is_some())
+        stream.is_some_and(|stream| self.replicas.get(stream.group()).is_some())
     }
 
     /// Read barrier for a stream: afterwards the local replica has everything that any node acknowledged before the call.
@@ -253,15 +253,19 @@ impl Streams {
         self.caught_up(account, stream).await.map(drop)
     }
 
-    pub(crate) async fn confirm(&self, lane: &Lane) -> Result<(), Error> {
+    pub(crate) async fn replica_barrier(&self, replica: &Replica) -> Result<(), Error> {
         match self.peers {
-            Some(_) => lane.group.read_barrier().await.map_err(|_| Error::NotAvailable),
+            Some(_) => replica
+                .group
+                .read_barrier()
+                .await
+                .map_err(|_| Error::NotAvailable),
             None => Ok(()),
         }
     }
 
-    pub fn outlet(&self) -> &Arc<dyn crate::Outlet> {
-        &self.outlet
+    pub fn events(&self) -> &Arc<dyn crate::StreamEvents> {
+        &self.events
     }
 
     /// Returns this node's ID, or 0 if it is standalone.
@@ -270,31 +274,32 @@ impl Streams {
     }
 
     /// Returns the error if storing `bytes` more in the stream would exceed its account's or this node's limit.
-    pub(crate) fn is_over(&self, stream: StreamId, bytes: usize) -> Option<Error> {
-        self.registry.by_id(stream)?.is_over(bytes)
+    pub(crate) fn quota_error(&self, stream: StreamId, bytes: usize) -> Option<Error> {
+        self.registry.by_id(stream)?.limit_error(bytes)
     }
 
     pub(crate) fn leader_of_group(&self, group: u32) -> Leader {
-        self.lanes.leader(group)
+        self.replicas.leader(group)
     }
 
     /// Returns the local replica of a group, if it is the leader.
-    pub(crate) fn leading_lane(&self, group: u32) -> Option<Arc<Lane>> {
-        self.lanes.get(group).filter(|lane| lane.leads())
+    pub(crate) fn leading_replica(&self, group: u32) -> Option<Arc<Replica>> {
+        self.replicas.get(group).filter(|replica| replica.is_leader())
     }
 
     /// Fetches a stream's info from its leader.
     #[crate::boxed]
-    pub(crate) async fn describe_at_leader(&self, placed: &Arc<Placed>) -> Result<StreamInfo, Error> {
-        let (Leader::There(node), Some(peers)) = (self.lanes.leader(placed.group), &self.peers) else {
-            return self.describe(placed, &InfoOptions::default());
+    pub(crate) async fn describe_at_leader(&self, record: &Arc<StreamRecord>) -> Result<StreamInfo, Error> {
+        let (Leader::Remote(node), Some(peers)) = (self.replicas.leader(record.group), &self.peers) else {
+            return self.describe(record, &InfoOptions::default());
         };
-        let asked = peers.ask::<Vec<(StreamId, StreamInfo)>>(node, &Question::Describe(vec![placed.id]));
-        match asked.await {
-            Answered::Done(found) => {
-                let found = found.into_iter().find(|(id, _)| *id == placed.id);
+        let response =
+            peers.request::<Vec<(StreamId, StreamInfo)>>(node, &PeerRequest::Describe(vec![record.id]));
+        match response.await {
+            PeerResponse::Done(found) => {
+                let found = found.into_iter().find(|(id, _)| *id == record.id);
                 let (_, info) = found.ok_or(Error::StreamNotFound)?;
-                let cluster = self.cluster_info(placed.group);
+                let cluster = self.cluster_info(record.group);
                 Ok(StreamInfo { cluster, ..info })
             }
             _ => Err(Error::NotAvailable),
@@ -302,53 +307,53 @@ impl Streams {
     }
 
     /// Fetches the info of many streams from their leaders, omitting those whose leader is unavailable.
-    pub(crate) async fn describe_all(&self, all: &[Arc<Placed>]) -> Vec<StreamInfo> {
+    pub(crate) async fn describe_all(&self, all: &[Arc<StreamRecord>]) -> Vec<StreamInfo> {
         let mut found: BTreeMap<StreamId, StreamInfo> = BTreeMap::new();
         let mut elsewhere: BTreeMap<u64, Vec<StreamId>> = BTreeMap::new();
-        for placed in all {
-            match (self.lanes.leader(placed.group), &self.peers) {
-                (Leader::There(node), Some(_)) => elsewhere.entry(node).or_default().push(placed.id),
+        for record in all {
+            match (self.replicas.leader(record.group), &self.peers) {
+                (Leader::Remote(node), Some(_)) => elsewhere.entry(node).or_default().push(record.id),
                 _ => {
-                    if let Ok(info) = self.describe(placed, &InfoOptions::default()) {
-                        found.insert(placed.id, info);
+                    if let Ok(info) = self.describe(record, &InfoOptions::default()) {
+                        found.insert(record.id, info);
                     }
                 }
             }
         }
         for (node, ids) in elsewhere {
             let Some(peers) = &self.peers else { break };
-            for ids in ids.chunks(DESCRIBED) {
-                let question = Question::Describe(ids.to_vec());
-                if let Answered::Done(described) = peers.ask::<Vec<_>>(node, &question).await {
+            for ids in ids.chunks(DESCRIBE_BATCH_SIZE) {
+                let request = PeerRequest::Describe(ids.to_vec());
+                if let PeerResponse::Done(described) = peers.request::<Vec<_>>(node, &request).await {
                     found.extend(described);
                 }
             }
         }
-        let with_place = |placed: &Arc<Placed>| {
-            let cluster = self.cluster_info(placed.group);
-            let info = found.remove(&placed.id)?;
+        let with_cluster_info = |record: &Arc<StreamRecord>| {
+            let cluster = self.cluster_info(record.group);
+            let info = found.remove(&record.id)?;
             Some(StreamInfo { cluster, ..info })
         };
-        all.iter().filter_map(with_place).collect()
+        all.iter().filter_map(with_cluster_info).collect()
     }
 
     /// Like [`describe_all`](Self::describe_all), but falls back to metadata for streams whose leader is unavailable.
-    pub(crate) async fn describe_or_name(&self, all: &[Arc<Placed>]) -> Vec<StreamInfo> {
+    pub(crate) async fn describe_all_with_fallback(&self, all: &[Arc<StreamRecord>]) -> Vec<StreamInfo> {
         let mut described = self.describe_all(all).await.into_iter().peekable();
-        let one = |placed: &Arc<Placed>| {
-            let is_it = |info: &StreamInfo| info.config.name == placed.config.name;
-            let is_missing = || self.peers.is_some().then(|| self.known_by_name(placed));
-            described.next_if(is_it).or_else(is_missing)
+        let describe_one = |record: &Arc<StreamRecord>| {
+            let is_same = |info: &StreamInfo| info.config.name == record.config.name;
+            let is_missing = || self.peers.is_some().then(|| self.describe_from_metadata(record));
+            described.next_if(is_same).or_else(is_missing)
         };
-        all.iter().filter_map(one).collect()
+        all.iter().filter_map(describe_one).collect()
     }
 
     /// Builds a stream's info from its metadata record alone, with an empty state and no leader.
-    fn known_by_name(&self, placed: &Placed) -> StreamInfo {
-        let cluster = self.cluster_info(placed.group);
+    fn describe_from_metadata(&self, record: &StreamRecord) -> StreamInfo {
+        let cluster = self.cluster_info(record.group);
         StreamInfo {
-            config: StreamConfig::clone(&placed.config),
-            created_ns: placed.created_ns,
+            config: StreamConfig::clone(&record.config),
+            created_ns: record.created_ns,
             state: StreamSummary::default(),
             subjects: None,
             deleted: None,
@@ -360,28 +365,28 @@ impl Streams {
     }
 
     /// Describes streams from this node's replicas.
-    pub(crate) fn describe_here(&self, ids: &[StreamId]) -> Vec<(StreamId, StreamInfo)> {
-        let lanes = self.lanes.all();
-        let holds = |lane: &&Arc<Lane>, id| lane.machine.with(|view| view.stream(id).is_some());
-        let one = |id: &StreamId| {
+    pub(crate) fn describe_local(&self, ids: &[StreamId]) -> Vec<(StreamId, StreamInfo)> {
+        let replicas = self.replicas.all();
+        let holds = |replica: &&Arc<Replica>, id| replica.machine.with(|view| view.stream(id).is_some());
+        let describe_one = |id: &StreamId| {
             // The data can reach this node before the metadata record does.
-            let named = self.meta.with(|names| names.get(*id));
-            let lane = match named {
-                Some(placed) => self.lane_of(&placed)?,
-                None => Arc::clone(lanes.iter().find(|lane| holds(lane, *id))?),
+            let known = self.meta.with(|catalog| catalog.get(*id));
+            let replica = match known {
+                Some(record) => self.replica_for(&record)?,
+                None => Arc::clone(replicas.iter().find(|replica| holds(replica, *id))?),
             };
-            let info = self.describe_in(&lane, *id, &InfoOptions::default()).ok()?;
+            let info = self.describe_in(&replica, *id, &InfoOptions::default()).ok()?;
             Some((*id, info))
         };
-        ids.iter().filter_map(one).collect()
+        ids.iter().filter_map(describe_one).collect()
     }
 }
 
 /// Returns the durability that a stream's group must have.
-pub(crate) fn kept(config: &StreamConfig) -> Kept {
+pub(crate) fn durability_of(config: &StreamConfig) -> Durability {
     match (config.storage, config.persist_mode) {
-        (Storage::File, PersistMode::Default) => Kept::Synced,
-        (Storage::Memory, _) => Kept::Memory,
-        (Storage::File, PersistMode::Async) => Kept::Async,
+        (Storage::File, PersistMode::Default) => Durability::Synced,
+        (Storage::Memory, _) => Durability::Memory,
+        (Storage::File, PersistMode::Async) => Durability::Async,
     }
 }

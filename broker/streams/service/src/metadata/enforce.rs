@@ -9,13 +9,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::Streams;
 use crate::command::StreamId;
 use crate::error::Error;
-use crate::meta::Placed;
-use crate::peers::{Answered, Question};
+use crate::meta::StreamRecord;
+use crate::peers::{PeerRequest, PeerResponse};
 
 /// How long a node may acknowledge publishes after it last asked for the current routes.
 pub const ROUTE_LEASE: Duration = Duration::from_secs(3);
 /// Allows for clocks that run at different rates.
-const MARGIN: Duration = Duration::from_millis(200);
+const CLOCK_DRIFT_MARGIN: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The streams whose messages define routes. Every acknowledgement in their account depends on them.
@@ -24,20 +24,20 @@ pub(crate) const ROUTE_STREAMS: [&str; 3] = [reserved::EXCHANGES, reserved::MQTT
 impl Streams {
     /// Tells the other nodes of a stream's configuration, and enforces subjects that may be new. An account without
     /// [`ROUTE_STREAMS`] need not wait: only its JetStream publishes rely on a lease, and those need their stream to be known.
-    pub(crate) async fn spread_subjects(&self, placed: &Placed, are_new: bool) {
+    pub(crate) async fn propagate_subjects(&self, record: &StreamRecord, are_new: bool) {
         let since = Instant::now();
-        self.spread(placed.id).await;
+        self.propagate(record.id).await;
         if are_new
-            && placed
+            && record
                 .config
                 .subjects
                 .iter()
                 .any(|subject| !subject.starts_with('$'))
             && ROUTE_STREAMS
                 .iter()
-                .any(|name| self.config(&placed.account, name).is_some())
+                .any(|name| self.config(&record.account, name).is_some())
         {
-            self.enforce(placed.id, since).await;
+            self.enforce(record.id, since).await;
         }
     }
 
@@ -45,7 +45,7 @@ impl Streams {
     /// the configurations of all streams, and the [routes stored in this one](crate::StreamEvents::catch_up).
     #[crate::boxed]
     pub async fn enforce(&self, stream: StreamId, since: Instant) {
-        let deadline = since + ROUTE_LEASE + MARGIN;
+        let deadline = since + ROUTE_LEASE + CLOCK_DRIFT_MARGIN;
         if self.is_clustered() && Instant::now() < deadline {
             let everywhere = async {
                 // This node first, which also brings its list of nodes up to date.
@@ -60,11 +60,15 @@ impl Streams {
 
     async fn enforce_on(&self, node: u64, stream: StreamId) {
         loop {
-            let answer = match self.peers.as_ref().filter(|peers| peers.node_id() != node) {
-                Some(peers) => peers.ask(node, &Question::Named(vec![stream])).await,
-                None => self.named(&[stream]).await,
+            let response = match self.peers.as_ref().filter(|peers| peers.node_id() != node) {
+                Some(peers) => {
+                    peers
+                        .request(node, &PeerRequest::ConfirmStreams(vec![stream]))
+                        .await
+                }
+                None => self.confirm_recorded(&[stream]).await,
             };
-            if matches!(answer, Answered::Done(_)) {
+            if matches!(response, PeerResponse::Done(_)) {
                 return;
             }
             sleep(RETRY_DELAY).await;
@@ -84,8 +88,8 @@ impl Streams {
         let deferred = self.registry.deferred().clone();
         let is_missing = |id| {
             self.meta
-                .with(|names| names.get(id))
-                .is_some_and(|placed| *placed.account == *account)
+                .with(|catalog| catalog.get(id))
+                .is_some_and(|record| *record.account == *account)
         };
         match deferred.into_iter().any(is_missing) {
             true => Err(Error::NotAvailable),

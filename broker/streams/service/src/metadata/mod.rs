@@ -2,7 +2,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod enforce;
-mod follow;
-pub(crate) mod level;
+pub(crate) mod format_version;
+mod metadata_sync;
 pub(crate) mod reconcile;
 pub(crate) mod replication;

@@ -9,110 +9,114 @@ use crate::config::Storage;
 use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::machine::StreamState;
-use crate::meta::{MetaCommand, Placed};
-use crate::peers::{Answered, Question};
-use crate::replicas::lane::Lane;
+use crate::meta::{MetaCommand, StreamRecord};
+use crate::peers::{PeerRequest, PeerResponse};
+use crate::replica_manager::replica::Replica;
 
 impl Streams {
     /// Reconciles a standalone node at startup: creates or updates the data of every recorded stream, and removes orphaned
     /// streams and memory-only consumers. A read-only store is left unchanged.
     pub(crate) async fn reconcile(&self) {
-        let all: Vec<Arc<Placed>> = self.meta.with(|names| names.all().cloned().collect());
-        for placed in &all {
-            let Some(lane) = self.lane_of(placed) else {
+        let all: Vec<Arc<StreamRecord>> = self.meta.with(|catalog| catalog.all().cloned().collect());
+        for record in &all {
+            let Some(replica) = self.replica_for(record) else {
                 continue;
             };
-            self.put_right(&lane, placed).await;
+            self.reconcile_stream(&replica, record).await;
         }
-        for lane in self.lanes.all() {
-            let held = streams_of(&lane);
-            self.remove_nameless(&lane, held).await;
-            forget_memory_consumers(&lane).await;
+        for replica in self.replicas.all() {
+            let stored = streams_of(&replica);
+            self.remove_orphans(&replica, stored).await;
+            delete_memory_consumers(&replica).await;
         }
     }
 
     /// Reconciles one group that this node leads in a cluster.
-    pub(crate) async fn reconcile_lane(&self, lane: &Lane) -> Result<(), Error> {
+    pub(crate) async fn reconcile_group(&self, replica: &Replica) -> Result<(), Error> {
         // List the data first: a record precedes its data, so a listed stream with no record after the barrier was deleted.
-        let held = streams_of(lane);
+        let stored = streams_of(replica);
         self.barrier().await?;
-        let of_lane = |placed: &&Arc<Placed>| placed.group == lane.number();
-        let all: Vec<Arc<Placed>> = self
+        let is_in_group = |record: &&Arc<StreamRecord>| record.group == replica.number();
+        let all: Vec<Arc<StreamRecord>> = self
             .meta
-            .with(|names| names.all().filter(of_lane).cloned().collect());
-        for placed in &all {
-            self.put_right(lane, placed).await;
+            .with(|catalog| catalog.all().filter(is_in_group).cloned().collect());
+        for record in &all {
+            self.reconcile_stream(replica, record).await;
         }
-        self.remove_nameless(lane, held).await;
+        self.remove_orphans(replica, stored).await;
         Ok(())
     }
 
     /// Reconciles one stream. Takes its lock to exclude local changes, and then rereads its metadata record.
-    async fn put_right(&self, lane: &Lane, placed: &Arc<Placed>) {
-        let _turn = self.turns.of(&placed.account, &placed.config.name).await;
-        let Some(placed) = self.meta.with(|names| names.get(placed.id)) else {
+    async fn reconcile_stream(&self, replica: &Replica, record: &Arc<StreamRecord>) {
+        let _guard = self.stream_locks.lock(&record.account, &record.config.name).await;
+        let Some(record) = self.meta.with(|catalog| catalog.get(record.id)) else {
             return;
         };
         let reconciled = async {
-            self.reconcile_one(lane, &placed).await?;
-            match self.meta.with(|names| names.get(placed.id)) {
-                Some(now) if now.group == lane.number() && now.moves.to.is_none() => self.grow(&now).await,
+            self.reconcile_data(replica, &record).await?;
+            match self.meta.with(|catalog| catalog.get(record.id)) {
+                Some(latest) if latest.group == replica.number() && latest.moves.to.is_none() => {
+                    self.grow_replicas(&latest).await
+                }
                 _ => Ok(()),
             }
         };
         if let Err(error) = reconciled.await {
-            tracing::warn!(stream = %placed.config.name, account = %placed.account, %error, "failed to reconcile stream");
+            tracing::warn!(stream = %record.config.name, account = %record.account, %error, "failed to reconcile stream");
         }
     }
 
-    async fn reconcile_one(&self, lane: &Lane, placed: &Arc<Placed>) -> Result<(), Error> {
-        let held = lane
+    async fn reconcile_data(&self, replica: &Replica, record: &Arc<StreamRecord>) -> Result<(), Error> {
+        let stored = replica
             .machine
-            .with(|view| view.stream(placed.id).map(|stream| Arc::clone(&stream.config)));
-        match held {
-            Some(config) if config == placed.config => Ok(()),
+            .with(|view| view.stream(record.id).map(|stream| Arc::clone(&stream.config)));
+        match stored {
+            Some(config) if config == record.config => Ok(()),
             Some(_) => {
                 // The data may be ahead of the local metadata, and applying stale limits could remove messages that should stay.
                 self.barrier().await?;
-                match self.meta.with(|names| names.get(placed.id)) {
-                    Some(now) => self.apply_newest_config(now).await,
+                match self.meta.with(|catalog| catalog.get(record.id)) {
+                    Some(latest) => self.apply_newest_config(latest).await,
                     None => Ok(()),
                 }
             }
             // Memory streams do not survive a restart.
-            None if placed.config.storage == Storage::Memory && self.peers.is_none() => self
-                .change_names(&MetaCommand::Delete { id: placed.id })
+            None if record.config.storage == Storage::Memory && self.peers.is_none() => self
+                .change_metadata(&MetaCommand::Delete { id: record.id })
                 .await
                 .map(drop),
-            None => self.create_missing(placed).await,
+            None => self.create_missing(record).await,
         }
     }
 
-    async fn remove_nameless(&self, lane: &Lane, held: Vec<StreamId>) {
-        self.backups.discard_abandoned_restores(lane.number()).await;
+    async fn remove_orphans(&self, replica: &Replica, stored: Vec<StreamId>) {
+        self.backups.discard_abandoned_restores(replica.number()).await;
         // A restore can reuse an ID, but not with the same move number.
-        let numbers: HashMap<_, _> = lane.machine.with(|view| {
-            let held = held.iter().filter_map(|id| view.stream(*id));
-            held.map(|stream| (stream.id, stream.move_number())).collect()
+        let numbers: HashMap<_, _> = replica.machine.with(|view| {
+            let stored = stored.iter().filter_map(|id| view.stream(*id));
+            stored
+                .map(|stream| (stream.id, stream.current_move_id()))
+                .collect()
         });
-        let nameless = || -> Vec<_> {
-            self.meta.with(|names| {
+        let orphans = || -> Vec<_> {
+            self.meta.with(|catalog| {
                 let ids = numbers.keys().copied();
-                ids.filter(|id| names.get(*id).is_none() && names.get_staged(*id).is_none())
+                ids.filter(|id| catalog.get(*id).is_none() && catalog.get_staged(*id).is_none())
                     .collect()
             })
         };
-        self.remove_strays(lane, &held).await;
-        if nameless().is_empty() || self.barrier().await.is_err() {
+        self.remove_strays(replica, &stored).await;
+        if orphans().is_empty() || self.barrier().await.is_err() {
             return;
         }
-        for stream in self.agreed_nameless(nameless()).await {
+        for stream in self.confirm_orphans(orphans()).await {
             let forget = Command::Moving {
                 stream,
                 number: numbers[&stream],
                 step: Step::Forget,
             };
-            if let Err(error) = lane.door.call(&forget).await {
+            if let Err(error) = replica.proposals.call(&forget).await {
                 tracing::warn!(stream = stream.0, %error, "failed to remove orphaned stream");
             }
         }
@@ -120,15 +124,15 @@ impl Streams {
 
     /// Removes active copies of streams that the metadata assigns to another group. A node with stale metadata can recreate a
     /// stream after it has moved away.
-    async fn remove_strays(&self, lane: &Lane, held: &[StreamId]) {
+    async fn remove_strays(&self, replica: &Replica, stored: &[StreamId]) {
         let is_elsewhere = |id: StreamId| {
-            let placed = self.meta.with(|names| names.get(id));
-            placed.is_some_and(|placed| placed.group != lane.number())
+            let record = self.meta.with(|catalog| catalog.get(id));
+            record.is_some_and(|record| record.group != replica.number())
         };
-        let mut strays: Vec<(StreamId, u64)> = lane.machine.with(|view| {
-            let here = held.iter().filter_map(|id| view.stream(*id));
-            let here = here.filter(|stream| stream.is_here());
-            here.map(|stream| (stream.id, stream.came_by)).collect()
+        let mut strays: Vec<(StreamId, u64)> = replica.machine.with(|view| {
+            let active = stored.iter().filter_map(|id| view.stream(*id));
+            let active = active.filter(|stream| stream.is_resident());
+            active.map(|stream| (stream.id, stream.arrival_move_id)).collect()
         });
         strays.retain(|(id, _)| is_elsewhere(*id));
         // A stream that moved here can arrive before the local metadata reflects the move.
@@ -139,7 +143,7 @@ impl Streams {
         for (stream, number) in strays {
             let step = Step::Forget;
             let command = Command::Moving { stream, number, step };
-            if let Err(error) = lane.door.call(&command).await {
+            if let Err(error) = replica.proposals.call(&command).await {
                 tracing::warn!(stream = stream.0, %error, "failed to remove a stream assigned to another group");
             }
         }
@@ -147,20 +151,21 @@ impl Streams {
 
     /// Returns `orphans` if a majority of nodes has no record of them, and otherwise nothing. Damaged metadata on one node must
     /// not cause data to be deleted.
-    async fn agreed_nameless(&self, nameless: Vec<StreamId>) -> Vec<StreamId> {
-        let Some(peers) = self.peers.as_ref().filter(|_| !nameless.is_empty()) else {
-            return nameless;
+    async fn confirm_orphans(&self, orphans: Vec<StreamId>) -> Vec<StreamId> {
+        let Some(peers) = self.peers.as_ref().filter(|_| !orphans.is_empty()) else {
+            return orphans;
         };
         let nodes: Vec<u64> = self.nodes().into_keys().collect();
         let others = nodes.iter().copied().filter(|id| *id != peers.node_id());
-        let asked = others.map(|id| peers.ask::<Vec<StreamId>>(id, &Question::Named(nameless.clone())));
-        let answers = futures_util::future::join_all(asked).await;
+        let requests = others
+            .map(|id| peers.request::<Vec<StreamId>>(id, &PeerRequest::ConfirmStreams(orphans.clone())));
+        let responses = futures_util::future::join_all(requests).await;
         let mut agreed = 1;
-        for answered in answers {
-            match answered {
-                Answered::Done(named) if named.is_empty() => agreed += 1,
-                Answered::Done(named) => {
-                    let streams = named.len();
+        for response in responses {
+            match response {
+                PeerResponse::Done(recorded) if recorded.is_empty() => agreed += 1,
+                PeerResponse::Done(recorded) => {
+                    let streams = recorded.len();
                     tracing::error!(
                         streams,
                         "a peer has stream metadata that this node lacks: keeping those streams"
@@ -171,168 +176,169 @@ impl Streams {
             }
         }
         match agreed * 2 > nodes.len() {
-            true => nameless,
+            true => orphans,
             false => Vec::new(),
         }
     }
 
     /// Returns those of the streams that have a metadata record, after a read barrier and once the frontends have caught up with
     /// them.
-    pub(crate) async fn named(&self, ids: &[StreamId]) -> Answered<Vec<StreamId>> {
+    pub(crate) async fn confirm_recorded(&self, ids: &[StreamId]) -> PeerResponse<Vec<StreamId>> {
         if let Err(error) = self.barrier().await {
-            return Answered::Refused(error);
+            return PeerResponse::Refused(error);
         }
-        let named: Vec<Arc<Placed>> = self
+        let recorded: Vec<Arc<StreamRecord>> = self
             .meta
-            .with(|names| ids.iter().filter_map(|id| names.get(*id)).collect());
-        for placed in &named {
+            .with(|catalog| ids.iter().filter_map(|id| catalog.get(*id)).collect());
+        for record in &recorded {
             // The stream's group may be new too.
-            if self.registry.by_id(placed.id).is_none() {
-                self.await_group(placed.group).await;
-                self.follow_now(placed.id);
+            if self.registry.by_id(record.id).is_none() {
+                self.await_group(record.group).await;
+                self.sync_stream_now(record.id);
             }
-            if let Some(stream) = self.registry.by_id(placed.id)
+            if let Some(stream) = self.registry.by_id(record.id)
                 && let Err(error) = self
-                    .outlet
+                    .events
                     .catch_up(&stream)
                     .await
-                    .and(self.check_registered(&placed.account))
+                    .and(self.check_registered(&record.account))
             {
-                return Answered::Refused(error);
+                return PeerResponse::Refused(error);
             }
         }
-        Answered::Done(named.iter().map(|placed| placed.id).collect())
+        PeerResponse::Done(recorded.iter().map(|record| record.id).collect())
     }
 
     /// Creates the stream in its data group.
-    pub(crate) async fn create_data(&self, placed: &Placed) -> Result<(), Error> {
-        self.await_group(placed.group).await;
-        let entrance = self.lanes.entrance(placed.group).ok_or(Error::NotAvailable)?;
+    pub(crate) async fn create_data(&self, record: &StreamRecord) -> Result<(), Error> {
+        self.await_group(record.group).await;
+        let ingress = self.replicas.ingress(record.group).ok_or(Error::NotAvailable)?;
         let command = Command::CreateStream {
-            stream: placed.id,
-            account: Box::from(&*placed.account),
-            config: (*placed.config).clone(),
+            stream: record.id,
+            account: Box::from(&*record.account),
+            config: (*record.config).clone(),
         };
-        done(entrance.door.call(&command).await?)
+        into_result(ingress.proposals.call(&command).await?)
     }
 
     /// Creates an already recorded stream in its data group, unless it exists there. If this node leads the group, the command
     /// is tied to the current term. In a later one the stream might have been created and moved away, and a second copy would
     /// accept messages.
-    pub(crate) async fn create_missing(&self, placed: &Placed) -> Result<(), Error> {
-        let lane = self.lanes.get(placed.group);
-        let holds = |lane: &Arc<Lane>| lane.machine.with(|view| view.stream(placed.id).is_some());
-        if lane.as_ref().is_some_and(holds) {
+    pub(crate) async fn create_missing(&self, record: &StreamRecord) -> Result<(), Error> {
+        let replica = self.replicas.get(record.group);
+        let holds = |replica: &Arc<Replica>| replica.machine.with(|view| view.stream(record.id).is_some());
+        if replica.as_ref().is_some_and(holds) {
             return Ok(());
         }
-        let leading = lane.filter(|lane| lane.leads());
-        let leading = leading.map(|lane| (lane.way.term(), lane));
+        let leading = replica.filter(|replica| replica.is_leader());
+        let leading = leading.map(|replica| (replica.route.term(), replica));
         self.barrier().await?;
-        let now = self.meta.with(|names| names.get(placed.id));
-        let now = now.ok_or(Error::StreamNotFound)?;
-        if now.group != placed.group {
+        let latest = self.meta.with(|catalog| catalog.get(record.id));
+        let latest = latest.ok_or(Error::StreamNotFound)?;
+        if latest.group != record.group {
             return Ok(());
         }
-        let Some((term, lane)) = leading else {
-            return self.create_data(&now).await;
+        let Some((term, replica)) = leading else {
+            return self.create_data(&latest).await;
         };
         let command = Command::CreateStream {
-            stream: now.id,
-            account: Box::from(&*now.account),
-            config: (*now.config).clone(),
+            stream: latest.id,
+            account: Box::from(&*latest.account),
+            config: (*latest.config).clone(),
         };
-        let created = lane.door.submit_in_term(&command, term).await;
+        let created = replica.proposals.submit_in_term(&command, term).await;
         let outcomes = created.map_err(|_| Error::OutcomeUnknown)??;
         let outcome = outcomes.into_iter().next();
-        outcome.map_or(Err(Error::OutcomeUnknown), done)
+        outcome.map_or(Err(Error::OutcomeUnknown), into_result)
     }
 
     /// Applies the recorded configuration to the stream's data, in whichever group holds it by then.
-    pub(crate) async fn apply_config(&self, placed: &Placed) -> Result<(), Error> {
+    pub(crate) async fn apply_config(&self, record: &StreamRecord) -> Result<(), Error> {
         let command = Command::UpdateStream {
-            stream: placed.id,
-            config: (*placed.config).clone(),
+            stream: record.id,
+            config: (*record.config).clone(),
         };
         loop {
-            match self.command(placed.id, &command).await? {
-                Outcome::Partly { .. } => {}
-                outcome => return done(outcome),
+            match self.command(record.id, &command).await? {
+                Outcome::Partial { .. } => {}
+                outcome => return into_result(outcome),
             }
         }
     }
 
     pub(crate) fn register_all(&self) {
-        let all: Vec<Arc<Placed>> = self.meta.with(|names| names.all().cloned().collect());
-        for placed in all {
-            self.register(&placed);
+        let all: Vec<Arc<StreamRecord>> = self.meta.with(|catalog| catalog.all().cloned().collect());
+        for record in all {
+            self.register(&record);
         }
     }
 
     /// Adds a stream to the registry, announces it to the frontends, and starts its consumers.
-    pub(crate) fn register(&self, placed: &Placed) -> Option<StreamRef> {
+    pub(crate) fn register(&self, record: &StreamRecord) -> Option<StreamRef> {
         self.registry
-            .by_id(placed.id)
-            .or_else(|| self.register_idle(placed).inspect(start_consumers))
+            .by_id(record.id)
+            .or_else(|| self.register_idle(record).inspect(start_consumers))
     }
 
     /// Registers a new stream without starting its consumers.
-    pub(super) fn register_idle(&self, placed: &Placed) -> Option<StreamRef> {
-        self.backups.note_served(&placed.config);
-        let Some(entrance) = self.lanes.entrance(placed.group) else {
+    pub(super) fn register_idle(&self, record: &StreamRecord) -> Option<StreamRef> {
+        self.backups.note_served(&record.config);
+        let Some(ingress) = self.replicas.ingress(record.group) else {
             self.registry
                 .deferred()
-                .extend(self.is_clustered().then_some(placed.id));
+                .extend(self.is_clustered().then_some(record.id));
             return None;
         };
-        if self.peers.is_none() && !self.has_data(placed) {
+        if self.peers.is_none() && !self.has_data(record) {
             return None;
         }
         let stream = StreamRef::new(
-            placed,
-            self.registry.account(&placed.account),
-            (self.registry.node(), self.registry.gate()),
-            Arc::clone(&entrance.door),
-            entrance.desk.clone(),
+            record,
+            self.registry.account(&record.account),
+            (self.registry.node(), self.registry.redirect_lock()),
+            Arc::clone(&ingress.proposals),
+            ingress.inbox.clone(),
         );
         self.registry.insert(&stream);
-        self.announce_config(&stream, Some(&placed.config));
-        self.registry.deferred().remove(&placed.id);
+        self.announce_config(&stream, Some(&record.config));
+        self.registry.deferred().remove(&record.id);
         Some(stream)
     }
 }
 
 impl Streams {
     /// Whether a local replica has the stream's data.
-    fn has_data(&self, placed: &Placed) -> bool {
-        let lane = self.lane_of(placed);
-        lane.is_some_and(|lane| lane.machine.with(|view| view.stream(placed.id).is_some()))
+    fn has_data(&self, record: &StreamRecord) -> bool {
+        let replica = self.replica_for(record);
+        replica.is_some_and(|replica| replica.machine.with(|view| view.stream(record.id).is_some()))
     }
 }
 
 /// Starts the consumers that the engine skipped if this node led the group before the stream was registered.
 pub(super) fn start_consumers(stream: &StreamRef) {
     let id = stream.id();
-    stream.desk().run(move |engine| engine.stream_came(id));
+    stream.inbox().run(move |engine| engine.on_stream_available(id));
 }
 
-fn streams_of(lane: &Lane) -> Vec<StreamId> {
-    lane.machine
+fn streams_of(replica: &Replica) -> Vec<StreamId> {
+    replica
+        .machine
         .with(|view| view.streams().map(|stream| stream.id).collect())
 }
 
-async fn forget_memory_consumers(lane: &Lane) {
-    let in_memory: Vec<_> = lane.machine.with(|view| {
-        let of_stream = |stream: &StreamState| {
+async fn delete_memory_consumers(replica: &Replica) {
+    let in_memory: Vec<_> = replica.machine.with(|view| {
+        let memory_consumers = |stream: &StreamState| {
             let consumers = stream.consumers().filter(|consumer| consumer.config.mem_storage);
             consumers
                 .map(|consumer| (stream.id, consumer.id))
                 .collect::<Vec<_>>()
         };
-        view.streams().flat_map(of_stream).collect()
+        view.streams().flat_map(memory_consumers).collect()
     });
     for (stream, consumer) in in_memory {
-        if let Err(error) = lane
-            .door
+        if let Err(error) = replica
+            .proposals
             .call(&Command::DeleteConsumer { stream, consumer })
             .await
         {
@@ -341,7 +347,7 @@ async fn forget_memory_consumers(lane: &Lane) {
     }
 }
 
-pub(crate) fn done(outcome: Outcome) -> Result<(), Error> {
+pub(crate) fn into_result(outcome: Outcome) -> Result<(), Error> {
     match outcome {
         Outcome::Refused(error) => Err(error),
         _ => Ok(()),

@@ -10,8 +10,8 @@ use crate::Streams;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::kind::TOPIC_KEY;
-use crate::meta::{Members, MetaCommand, Placed};
-use crate::replicas::lane::META;
+use crate::meta::{Members, MetaCommand, StreamRecord};
+use crate::replica_manager::replica::META;
 
 /// Replicas of the streams that frontends create.
 pub(crate) const REPLICAS: i32 = 3;
@@ -110,11 +110,11 @@ impl Streams {
     /// Raises a stream's replica count to the wanted one if there are enough nodes; the controller then moves it. The caller
     /// leads the stream and holds its lock.
     #[crate::boxed]
-    pub(super) async fn grow(&self, placed: &Placed) -> Result<(), Error> {
-        let mut replicas = wanted(&placed.config);
-        if replicas >= REPLICAS && ROUTE_STREAMS.contains(&&*placed.config.name) {
+    pub(super) async fn grow_replicas(&self, record: &StreamRecord) -> Result<(), Error> {
+        let mut replicas = wanted(&record.config);
+        if replicas >= REPLICAS && ROUTE_STREAMS.contains(&&*record.config.name) {
             let members = self.node_ids().len() as i32;
-            if members >= MAX_REPLICAS && placed.config.num_replicas >= REPLICAS {
+            if members >= MAX_REPLICAS && record.config.num_replicas >= REPLICAS {
                 let three_are_safer = self.meta.with_members(|members| {
                     members.three_are_safer(&members.active_by_zone(), MAX_REPLICAS as usize)
                 });
@@ -124,25 +124,25 @@ impl Streams {
             }
         }
         let nodes = || self.meta.with_members(|members| members.active().count()) as i32;
-        if !self.is_clustered() || replicas == placed.config.num_replicas.max(1) || nodes() < replicas {
+        if !self.is_clustered() || replicas == record.config.num_replicas.max(1) || nodes() < replicas {
             return Ok(());
         }
-        let mut config = StreamConfig::clone(&placed.config);
+        let mut config = StreamConfig::clone(&record.config);
         config.num_replicas = replicas;
         set_wanted(&mut config, replicas);
-        let limits = self.stream_limits(&placed.account, &config);
+        let limits = self.stream_limits(&record.account, &config);
         if config.validate(&limits, false).is_err() || self.controller.check_placement(&config).is_err() {
             return Ok(());
         }
         tracing::info!(
-            account = &*placed.account,
+            account = &*record.account,
             stream = &*config.name,
             replicas,
             "changing the replica count of stream"
         );
         // Another node may have updated the stream since this one read it.
-        let (id, expected) = (placed.id, Box::new(StreamConfig::clone(&placed.config)));
-        let update = match self.level_5().await? {
+        let (id, expected) = (record.id, Box::new(StreamConfig::clone(&record.config)));
+        let update = match self.require_format_5().await? {
             Some(_) => MetaCommand::UpdateIf { id, expected, config },
             None => MetaCommand::Update { id, config },
         };
@@ -156,15 +156,15 @@ impl Streams {
         if !self.meta.with_members(Members::has_several_zones) {
             return 0;
         }
-        let local = self.groups_here().into_iter();
+        let local = self.local_groups().into_iter();
         let local: Vec<_> = local
             .map(|group| (group.id().0, group.members().voters))
             .collect();
-        self.meta.with_all(|names, members| {
+        self.meta.with_all(|catalog, members| {
             let recorded = members.groups().map(|group| (group.id, &group.members));
             let dependent = recorded
                 .chain(local.iter().map(|(id, voters)| (*id, voters)))
-                .filter(|(id, voters)| *id == META || (voters.len() >= 3 && names.load(*id).streams > 0))
+                .filter(|(id, voters)| *id == META || (voters.len() >= 3 && catalog.load(*id).streams > 0))
                 .filter(|(_, voters)| members.depends_on_a_zone(voters));
             dependent.map(|(id, _)| id).collect::<HashSet<_>>().len() as u64
         })
@@ -176,19 +176,19 @@ impl Streams {
             return report;
         }
         report.zone_dependent_groups = self.zone_dependent_groups();
-        self.meta.with_all(|names, members| {
+        self.meta.with_all(|catalog, members| {
             let mut sizes = HashMap::new();
             for group in members.groups() {
                 sizes.insert(
                     group.id,
-                    group.members.iter().filter(|id| members.is_there(**id)).count() as i32,
+                    group.members.iter().filter(|id| members.is_member(**id)).count() as i32,
                 );
             }
             // A cluster of one node is deliberate: it cannot be a larger one that is still forming.
             let has_peers = members.nodes().count() > 1;
-            for placed in names.all() {
-                let config = &placed.config;
-                let replicas = sizes.get(&placed.group).copied().unwrap_or(1);
+            for record in catalog.all() {
+                let config = &record.config;
+                let replicas = sizes.get(&record.group).copied().unwrap_or(1);
                 let wanted = if has_peers {
                     wanted(config)
                 } else {
@@ -204,7 +204,7 @@ impl Streams {
                 *count += 1;
                 if list.len() < MAX_LISTED {
                     list.push(UnderReplicated {
-                        account: placed.account.to_string(),
+                        account: record.account.to_string(),
                         stream: config.name.to_string(),
                         replicas,
                         wanted,

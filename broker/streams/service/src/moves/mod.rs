@@ -5,7 +5,7 @@
 //! reclaims a stream only as the metadata record dictates, so two groups never both own it. Steps carry the move's number, and
 //! those of another move have no effect.
 
-mod drive;
+mod coordinator;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,79 +18,81 @@ use tokio::time::Instant;
 use crate::Streams;
 use crate::command::{Command, Outcome, Step, StreamId};
 use crate::error::Error;
-use crate::machine::{Passage, View};
-use crate::meta::Placed;
-use crate::metadata::cluster::LEADER_PATIENCE;
-use crate::proposer::{Answer, Door};
-use crate::replicas::lane::Lane;
+use crate::machine::{MoveState, View};
+use crate::meta::StreamRecord;
+use crate::metadata::cluster::LEADER_TIMEOUT;
+use crate::proposer::{ChunkResult, ProposalQueue};
+use crate::replica_manager::replica::Replica;
 
 /// Interval between checks of moving streams when no change is signalled.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay before retrying a failed step.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Time for which the source keeps a moved stream's frozen copy. Nodes with stale metadata then get "moving" instead of "not
 /// found".
-const FAREWELL: Duration = Duration::from_secs(2);
+const SOURCE_RETENTION: Duration = Duration::from_secs(2);
 
 /// A stream that is entering or leaving a group, with its move state there.
-type OnItsWay = (StreamId, Passage);
+type StreamInTransit = (StreamId, MoveState);
 
 impl Streams {
     /// In a cluster, spawns the leader's task that manages moves into and out of the group.
-    pub(crate) fn keep_moving(self: &Arc<Self>, lane: &Arc<Lane>) -> Option<JoinHandle<()>> {
+    pub(crate) fn spawn_move_manager(self: &Arc<Self>, replica: &Arc<Replica>) -> Option<JoinHandle<()>> {
         self.peers.as_ref()?;
-        let (streams, lane) = (Arc::downgrade(self), Arc::clone(lane));
+        let (streams, replica) = (Arc::downgrade(self), Arc::clone(replica));
         Some(tokio::spawn(async move {
-            let mut drives = Drives::default();
+            let mut tasks = MoveTasks::default();
             loop {
                 let Some(streams) = streams.upgrade() else { return };
                 let changed = streams.moves_changed.notified();
                 tokio::pin!(changed);
                 changed.as_mut().enable();
-                let is_done = streams.look_after_moves(&lane, &mut drives).await;
-                let wait = if is_done { LOOK } else { AGAIN };
+                let is_done = streams.advance_moves(&replica, &mut tasks).await;
+                let wait = if is_done { POLL_INTERVAL } else { RETRY_DELAY };
                 tokio::select! {
                     () = changed => {}
                     () = tokio::time::sleep(wait) => {}
-                    () = drives.one_ended() => {}
+                    () = tasks.join_next() => {}
                 }
             }
         }))
     }
 
     /// Advances each of the group's moves by one step. Returns false if a step failed.
-    async fn look_after_moves(self: &Arc<Self>, lane: &Arc<Lane>, drives: &mut Drives) -> bool {
+    async fn advance_moves(self: &Arc<Self>, replica: &Arc<Replica>, tasks: &mut MoveTasks) -> bool {
         // Read the group's state before the metadata, so that the metadata is at least as new.
-        let on_their_way = on_their_way(lane);
-        let leaves = |placed: &&Arc<Placed>| placed.group == lane.number();
-        let leaving = || -> Vec<Arc<Placed>> {
+        let in_transit = streams_in_transit(replica);
+        let leaves = |record: &&Arc<StreamRecord>| record.group == replica.number();
+        let leaving = || -> Vec<Arc<StreamRecord>> {
             self.meta
-                .with(|names| names.moving().filter(leaves).cloned().collect())
+                .with(|catalog| catalog.moving().filter(leaves).cloned().collect())
         };
-        if on_their_way.is_empty() && leaving().is_empty() {
+        if in_transit.is_empty() && leaving().is_empty() {
             return true;
         }
         if self.barrier().await.is_err() {
             return false;
         }
         let mut is_done = true;
-        drives.left.retain(|left, _| on_their_way.contains(left));
-        for (stream, passage) in on_their_way {
-            let placed = self.meta.with(|names| names.get(stream));
-            let Some((number, step)) = placed.and_then(|placed| fate(passage, &placed, lane.number())) else {
+        tasks.moved_at.retain(|left, _| in_transit.contains(left));
+        for (stream, passage) in in_transit {
+            let record = self.meta.with(|catalog| catalog.get(stream));
+            let Some((number, step)) =
+                record.and_then(|record| required_step(passage, &record, replica.number()))
+            else {
                 continue;
             };
-            let has_left = step == Step::Forget && passage == Passage::Frozen(number);
-            if !has_left || drives.has_said_farewell((stream, passage)) {
-                is_done &= self.take_step(lane, stream, number, step).await;
+            let has_left = step == Step::Forget && passage == MoveState::Frozen(number);
+            if !has_left || tasks.is_retention_over((stream, passage)) {
+                is_done &= self.propose_move_step(replica, stream, number, step).await;
             }
         }
-        for placed in leaving() {
-            if let Some((number, to)) = placed.moves.current() {
-                drives.begin((placed.id, number), || {
-                    Arc::clone(self).drive(Arc::clone(lane), placed.id, (number, to))
+        for record in leaving() {
+            if let Some((number, to)) = record.moves.current() {
+                tasks.start((record.id, number), || {
+                    Arc::clone(self).coordinate_move(Arc::clone(replica), record.id, (number, to))
                 });
             }
         }
@@ -103,28 +105,30 @@ impl Streams {
     /// [`Error::NotAvailable`]: the move took too long, and the command had no effect.
     #[crate::boxed]
     pub(crate) async fn command(&self, stream: StreamId, command: &Command) -> Result<Outcome, Error> {
-        self.submit(stream, |door| door.submit([command])).await
+        self.submit(stream, |proposals| proposals.submit([command])).await
     }
 
     /// Like [`command`](Self::command), with a closure that submits the single command.
     pub(crate) async fn submit(
         &self,
         stream: StreamId,
-        submit: impl Fn(&Door) -> oneshot::Receiver<Answer>,
+        submit: impl Fn(&ProposalQueue) -> oneshot::Receiver<ChunkResult>,
     ) -> Result<Outcome, Error> {
-        let until = Instant::now() + LEADER_PATIENCE;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            let placed = self.meta.with(|names| names.get(stream));
-            let placed = placed.ok_or(Error::StreamNotFound)?;
-            let entrance = self.lanes.entrance(placed.group).ok_or(Error::NotAvailable)?;
-            match Door::outcome(submit(&entrance.door)).await? {
-                Outcome::Refused(Error::Moving) if Instant::now() < until => self.await_move().await,
+            let record = self.meta.with(|catalog| catalog.get(stream));
+            let record = record.ok_or(Error::StreamNotFound)?;
+            let ingress = self.replicas.ingress(record.group).ok_or(Error::NotAvailable)?;
+            match ProposalQueue::outcome(submit(&ingress.proposals)).await? {
+                Outcome::Refused(Error::Moving) if Instant::now() < deadline => self.await_move().await,
                 Outcome::Refused(Error::Moving) => return Err(Error::NotAvailable),
                 // The stream may have moved since it was looked up.
-                Outcome::Refused(Error::StreamNotFound) if self.peers.is_some() && Instant::now() < until => {
+                Outcome::Refused(Error::StreamNotFound)
+                    if self.peers.is_some() && Instant::now() < deadline =>
+                {
                     self.barrier().await?;
-                    let now = self.meta.with(|names| names.get(stream));
-                    if now.is_none_or(|now| now.group == placed.group) {
+                    let latest = self.meta.with(|catalog| catalog.get(stream));
+                    if latest.is_none_or(|latest| latest.group == record.group) {
                         return Err(Error::StreamNotFound);
                     }
                 }
@@ -137,7 +141,7 @@ impl Streams {
     pub(crate) async fn await_move(&self) {
         tokio::select! {
             () = self.moves_changed.notified() => {}
-            () = tokio::time::sleep(AGAIN) => {}
+            () = tokio::time::sleep(RETRY_DELAY) => {}
         }
     }
 
@@ -150,24 +154,24 @@ impl Streams {
         &self,
         account: &str,
         stream: &str,
-    ) -> Result<(Arc<Placed>, Arc<Lane>), Error> {
-        let until = Instant::now() + LEADER_PATIENCE;
+    ) -> Result<(Arc<StreamRecord>, Arc<Replica>), Error> {
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            let (placed, lane) = self.locate(account, stream)?;
-            self.confirm(&lane).await?;
-            let passage = |view: &mut View| view.stream(placed.id).map(|stream| stream.passage);
-            match lane.machine.with(passage) {
-                Some(Passage::Here) => return Ok((placed, lane)),
-                Some(Passage::Frozen(_)) => {
+            let (record, replica) = self.locate(account, stream)?;
+            self.replica_barrier(&replica).await?;
+            let passage = |view: &mut View| view.stream(record.id).map(|stream| stream.move_state);
+            match replica.machine.with(passage) {
+                Some(MoveState::Resident) => return Ok((record, replica)),
+                Some(MoveState::Frozen(_)) => {
                     // The frozen copy is current until the metadata names the target, which acknowledges nothing before that.
                     self.barrier().await?;
-                    let now = self.meta.with(|names| names.get(placed.id));
-                    if now.is_some_and(|now| now.group == placed.group) {
-                        return Ok((placed, lane));
+                    let latest = self.meta.with(|catalog| catalog.get(record.id));
+                    if latest.is_some_and(|latest| latest.group == record.group) {
+                        return Ok((record, replica));
                     }
                 }
                 None if self.peers.is_none() => return Err(Error::StreamNotFound),
-                _ if Instant::now() >= until => return Err(Error::NotAvailable),
+                _ if Instant::now() >= deadline => return Err(Error::NotAvailable),
                 _ => {
                     self.barrier().await?;
                     self.await_move().await;
@@ -183,26 +187,26 @@ impl Streams {
         &self,
         account: &str,
         stream: &str,
-    ) -> Result<(Arc<Placed>, Arc<Lane>), Error> {
-        let (placed, lane) = self.locate(account, stream)?;
-        let came_by = placed.moves.came_by;
-        let has_arrived = |view: &mut View| match view.stream(placed.id).map(|stream| stream.passage) {
-            Some(Passage::Here) => true,
-            Some(Passage::Frozen(number)) => number > came_by,
+    ) -> Result<(Arc<StreamRecord>, Arc<Replica>), Error> {
+        let (record, replica) = self.locate(account, stream)?;
+        let came_by = record.moves.arrival_move_id;
+        let has_arrived = |view: &mut View| match view.stream(record.id).map(|stream| stream.move_state) {
+            Some(MoveState::Resident) => true,
+            Some(MoveState::Frozen(number)) => number > came_by,
             _ => false,
         };
-        if came_by == 0 || lane.machine.with(has_arrived) {
-            return Ok((placed, lane));
+        if came_by == 0 || replica.machine.with(has_arrived) {
+            return Ok((record, replica));
         }
         self.caught_up(account, stream).await
     }
 
-    async fn take_step(&self, lane: &Lane, stream: StreamId, number: u64, step: Step) -> bool {
+    async fn propose_move_step(&self, replica: &Replica, stream: StreamId, number: u64, step: Step) -> bool {
         let command = Command::Moving { stream, number, step };
-        match lane.door.call(&command).await {
+        match replica.proposals.call(&command).await {
             Ok(outcome) => {
                 tracing::debug!(
-                    group = lane.number(),
+                    group = replica.number(),
                     ?command,
                     ?outcome,
                     "stream move step applied"
@@ -210,76 +214,76 @@ impl Streams {
                 true
             }
             Err(error) => {
-                tracing::debug!(group = lane.number(), ?command, %error, "stream move step failed");
+                tracing::debug!(group = replica.number(), ?command, %error, "stream move step failed");
                 false
             }
         }
     }
 }
 
-fn on_their_way(lane: &Lane) -> Vec<OnItsWay> {
+fn streams_in_transit(replica: &Replica) -> Vec<StreamInTransit> {
     let all = |view: &mut View| {
-        let away = view.streams().filter(|stream| !stream.is_here());
-        away.map(|stream| (stream.id, stream.passage)).collect()
+        let in_transit = view.streams().filter(|stream| !stream.is_resident());
+        in_transit.map(|stream| (stream.id, stream.move_state)).collect()
     };
-    lane.machine.with(all)
+    replica.machine.with(all)
 }
 
 /// Returns the step that a stream's metadata record requires of `group`. `None` means that there is nothing to do, or that it is
 /// up to the move's coordinator.
-fn fate(passage: Passage, placed: &Placed, group: u32) -> Option<(u64, Step)> {
-    let current = placed.moves.current();
+fn required_step(passage: MoveState, record: &StreamRecord, group: u32) -> Option<(u64, Step)> {
+    let current = record.moves.current();
     let is_current = |number: u64| current.is_some_and(|(current, _)| current == number);
     match passage {
-        Passage::Here => None,
-        Passage::Frozen(number) if placed.group != group => Some((number, Step::Forget)),
-        Passage::Frozen(number) if is_current(number) => None,
-        Passage::Frozen(number) => Some((number, Step::Thaw)),
-        Passage::Arriving(number) | Passage::Arrived(number) if is_current(number) => None,
+        MoveState::Resident => None,
+        MoveState::Frozen(number) if record.group != group => Some((number, Step::Forget)),
+        MoveState::Frozen(number) if is_current(number) => None,
+        MoveState::Frozen(number) => Some((number, Step::Thaw)),
+        MoveState::Arriving(number) | MoveState::Arrived(number) if is_current(number) => None,
         // `passage` was read before `placed`, so the rest of the move may have completed in between.
-        Passage::Arriving(number) | Passage::Arrived(number)
-            if placed.group == group && placed.moves.came_by == number =>
+        MoveState::Arriving(number) | MoveState::Arrived(number)
+            if record.group == group && record.moves.arrival_move_id == number =>
         {
             Some((number, Step::CutOver))
         }
-        Passage::Arriving(number) | Passage::Arrived(number) => Some((number, Step::Forget)),
+        MoveState::Arriving(number) | MoveState::Arrived(number) => Some((number, Step::Forget)),
     }
 }
 
 /// The moves that this node coordinates for one group.
 #[derive(Default)]
-struct Drives {
+struct MoveTasks {
     tasks: JoinSet<(StreamId, u64)>,
-    all: BTreeSet<(StreamId, u64)>,
+    running: BTreeSet<(StreamId, u64)>,
     /// Streams that have moved away, with the time at which that was first seen.
-    left: HashMap<OnItsWay, Instant>,
+    moved_at: HashMap<StreamInTransit, Instant>,
 }
 
-impl Drives {
-    fn begin<F>(&mut self, which: (StreamId, u64), drive: impl FnOnce() -> F)
+impl MoveTasks {
+    fn start<F>(&mut self, key: (StreamId, u64), coordinate: impl FnOnce() -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        if self.all.insert(which) {
-            let drive = drive();
+        if self.running.insert(key) {
+            let coordinate = coordinate();
             self.tasks.spawn(async move {
-                drive.await;
-                which
+                coordinate.await;
+                key
             });
         }
     }
 
     /// Whether a moved stream's source copy has been kept for [`SOURCE_RETENTION`]. The first call starts that period.
-    fn has_said_farewell(&mut self, left: OnItsWay) -> bool {
-        self.left.entry(left).or_insert_with(Instant::now).elapsed() >= FAREWELL
+    fn is_retention_over(&mut self, left: StreamInTransit) -> bool {
+        self.moved_at.entry(left).or_insert_with(Instant::now).elapsed() >= SOURCE_RETENTION
     }
 
     /// Waits until a coordinator task exits.
-    async fn one_ended(&mut self) {
+    async fn join_next(&mut self) {
         match self.tasks.join_next().await {
-            Some(Ok(which)) => drop(self.all.remove(&which)),
+            Some(Ok(key)) => drop(self.running.remove(&key)),
             // A task panicked. Forget all moves, so that the next pass restarts it.
-            Some(Err(_)) => self.all.clear(),
+            Some(Err(_)) => self.running.clear(),
             None => std::future::pending().await,
         }
     }
@@ -291,37 +295,45 @@ mod tests {
     use crate::config::StreamConfig;
     use crate::meta::Moves;
 
-    fn placed(group: u32, begun: u64, to: Option<u32>, came_by: u64) -> Placed {
-        Placed {
+    fn placed(group: u32, begun: u64, to: Option<u32>, came_by: u64) -> StreamRecord {
+        StreamRecord {
             id: StreamId(1),
             account: "A".into(),
             group,
             created_ns: 0,
             config: Arc::new(StreamConfig::default()),
-            moves: Moves { begun, to, came_by },
+            moves: Moves {
+                last_move_id: begun,
+                to,
+                arrival_move_id: came_by,
+            },
         }
     }
 
     #[test]
-    fn a_group_does_what_the_names_say() {
-        let goes = placed(20, 3, Some(21), 2);
-        let came = placed(21, 3, None, 3);
-        let stayed = placed(20, 3, None, 2);
-        for (passage, placed, group, expected) in [
-            (Passage::Frozen(3), &goes, 20, None),
-            (Passage::Arriving(3), &goes, 21, None),
-            (Passage::Arrived(3), &goes, 21, None),
-            (Passage::Frozen(3), &came, 20, Some((3, Step::Forget))),
-            (Passage::Arrived(3), &came, 21, Some((3, Step::CutOver))),
-            (Passage::Arriving(3), &came, 21, Some((3, Step::CutOver))),
-            (Passage::Frozen(3), &stayed, 20, Some((3, Step::Thaw))),
-            (Passage::Arrived(3), &stayed, 21, Some((3, Step::Forget))),
-            (Passage::Arriving(3), &stayed, 21, Some((3, Step::Forget))),
+    fn metadata_record_determines_the_next_step() {
+        let in_progress = placed(20, 3, Some(21), 2);
+        let completed = placed(21, 3, None, 3);
+        let aborted = placed(20, 3, None, 2);
+        for (passage, record, group, expected) in [
+            (MoveState::Frozen(3), &in_progress, 20, None),
+            (MoveState::Arriving(3), &in_progress, 21, None),
+            (MoveState::Arrived(3), &in_progress, 21, None),
+            (MoveState::Frozen(3), &completed, 20, Some((3, Step::Forget))),
+            (MoveState::Arrived(3), &completed, 21, Some((3, Step::CutOver))),
+            (MoveState::Arriving(3), &completed, 21, Some((3, Step::CutOver))),
+            (MoveState::Frozen(3), &aborted, 20, Some((3, Step::Thaw))),
+            (MoveState::Arrived(3), &aborted, 21, Some((3, Step::Forget))),
+            (MoveState::Arriving(3), &aborted, 21, Some((3, Step::Forget))),
             // Leftovers of earlier moves.
-            (Passage::Frozen(2), &goes, 22, Some((2, Step::Forget))),
-            (Passage::Arriving(1), &goes, 21, Some((1, Step::Forget))),
+            (MoveState::Frozen(2), &in_progress, 22, Some((2, Step::Forget))),
+            (MoveState::Arriving(1), &in_progress, 21, Some((1, Step::Forget))),
         ] {
-            assert_eq!(fate(passage, placed, group), expected, "{passage:?} {placed:?}");
+            assert_eq!(
+                required_step(passage, record, group),
+                expected,
+                "{passage:?} {record:?}"
+            );
         }
     }
 }

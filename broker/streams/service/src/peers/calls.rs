@@ -9,10 +9,10 @@ use futures_util::future::OptionFuture;
 use mainstem_rpc::{Call, Message};
 
 use crate::error::Error;
+use crate::events::CallResponse;
 use crate::handle::StreamRef;
-use crate::outlet::Asked;
-use crate::peers::{Answered, Question};
-use crate::{Level4, Place, Streams};
+use crate::peers::{PeerRequest, PeerResponse};
+use crate::{Format4, LeaderLocation, Streams};
 
 /// The services that predate format 4 and have their own encodings, by the first byte of their requests. New calls implement
 /// [`Call`] instead.
@@ -26,11 +26,11 @@ pub enum Service {
     Topology = b'T',
 }
 
-pub(crate) type Handler = Arc<dyn Fn(Bytes) -> Option<Asked> + Send + Sync>;
+pub(crate) type Handler = Arc<dyn Fn(Bytes) -> Option<CallResponse> + Send + Sync>;
 pub(crate) type Handlers = ArcSwap<HashMap<u8, Handler>>;
 
 /// Wraps the handler of a protobuf call.
-pub(crate) fn decoding<C, T, F>(owner: &Arc<T>, handler: fn(Arc<T>, C) -> F) -> Handler
+pub(crate) fn protobuf_handler<C, T, F>(owner: &Arc<T>, handler: fn(Arc<T>, C) -> F) -> Handler
 where
     C: Call,
     T: Send + Sync + 'static,
@@ -38,7 +38,7 @@ where
 {
     const { assert!(C::NUMBER >= 128) };
     let owner = Arc::downgrade(owner);
-    let decoding = move |request: Bytes| -> Option<Asked> {
+    let decoding = move |request: Bytes| -> Option<CallResponse> {
         let request = C::decode(request.slice(1..))
             .inspect_err(|error| tracing::warn!(%error, "malformed request from peer"))
             .ok()?;
@@ -61,7 +61,7 @@ impl Streams {
         let owner = Arc::downgrade(owner);
         self.set_handler(
             service as u8,
-            Arc::new(move |request| Some(Box::pin(handler(owner.upgrade()?, request)) as Asked)),
+            Arc::new(move |request| Some(Box::pin(handler(owner.upgrade()?, request)) as CallResponse)),
         );
     }
 
@@ -72,7 +72,7 @@ impl Streams {
         T: Send + Sync + 'static,
         F: Future<Output = Option<C::Response>> + Send + 'static,
     {
-        self.set_handler(C::NUMBER, decoding(owner, handler));
+        self.set_handler(C::NUMBER, protobuf_handler(owner, handler));
     }
 
     fn set_handler(&self, number: u8, handler: Handler) {
@@ -83,7 +83,7 @@ impl Streams {
         });
     }
 
-    pub(crate) fn dispatch(&self, request: Bytes) -> OptionFuture<Asked> {
+    pub(crate) fn dispatch(&self, request: Bytes) -> OptionFuture<CallResponse> {
         let handlers = self.handlers.load();
         let handler = request.first().and_then(|number| handlers.get(number));
         handler.and_then(|handler| handler(request)).into()
@@ -93,7 +93,7 @@ impl Streams {
     ///
     /// # Errors
     /// [`Error::NotAvailable`]: nothing took effect. [`Error::OutcomeUnknown`]: no valid response arrived in time.
-    pub async fn call<C: Call>(&self, _: Level4, node: u64, request: &C) -> Result<C::Response, Error> {
+    pub async fn call<C: Call>(&self, _: Format4, node: u64, request: &C) -> Result<C::Response, Error> {
         self.send_call(node, request).await
     }
 
@@ -110,7 +110,7 @@ impl Streams {
         let mut bytes = vec![C::NUMBER];
         request.encode(&mut bytes).map_err(|_| Error::BadRequest)?;
         let response = self
-            .ask_front(node, bytes.into())
+            .call_frontend(node, bytes.into())
             .await?
             .ok_or(Error::NotAvailable)?;
         C::Response::decode(response).map_err(|_| Error::OutcomeUnknown)
@@ -118,13 +118,13 @@ impl Streams {
 
     /// Sends an encoded request to a [`Service`] of another node. `None`: it was not handled, and nothing took effect.
     #[crate::boxed]
-    pub async fn ask_front(&self, node: u64, request: Bytes) -> Result<Option<Bytes>, Error> {
+    pub async fn call_frontend(&self, node: u64, request: Bytes) -> Result<Option<Bytes>, Error> {
         let peers = self.peers.as_ref().ok_or(Error::NotAvailable)?;
-        match peers.ask(node, &Question::Front(request)).await {
-            Answered::Done(response) => Ok(Some(response)),
-            Answered::Refused(error) => Err(error),
-            Answered::NotLeader => Ok(None),
-            Answered::Unknown => Err(Error::OutcomeUnknown),
+        match peers.request(node, &PeerRequest::Front(request)).await {
+            PeerResponse::Done(response) => Ok(Some(response)),
+            PeerResponse::Refused(error) => Err(error),
+            PeerResponse::NotLeader => Ok(None),
+            PeerResponse::Unknown => Err(Error::OutcomeUnknown),
         }
     }
 
@@ -132,14 +132,14 @@ impl Streams {
     ///
     /// # Errors
     /// As [`call`](Streams::call).
-    pub async fn ask_leader(&self, stream: &StreamRef, request: Bytes) -> Result<Option<Bytes>, Error> {
-        match self.place_when_led(stream).await {
-            Place::Here => return Ok(None),
-            Place::There(node) => match self.ask_front(node, request).await? {
+    pub async fn call_leader(&self, stream: &StreamRef, request: Bytes) -> Result<Option<Bytes>, Error> {
+        match self.await_leader_location(stream).await {
+            LeaderLocation::Local => return Ok(None),
+            LeaderLocation::Remote(node) => match self.call_frontend(node, request).await? {
                 Some(response) => return Ok(Some(response)),
                 None => self.forget_leader(stream.account(), stream.name(), node),
             },
-            Place::Nowhere => {}
+            LeaderLocation::Unknown => {}
         }
         Err(Error::NotAvailable)
     }

@@ -1,8 +1,8 @@
 //! RPCs between the stream services of different nodes: forwarded proposals, metadata changes, stream info and frontend calls.
 
 pub(crate) mod calls;
+mod client_only;
 mod codec;
-mod guest;
 mod serve;
 
 use std::collections::{BTreeSet, HashMap};
@@ -14,24 +14,24 @@ use std::time::Duration;
 use mainstem_transport::{CallError, NodeId, Service, Transport};
 use parking_lot::Mutex;
 
-pub(crate) use self::codec::{Answered, Body, Question};
-pub(crate) use self::guest::Captures;
-pub use self::guest::{Captured, CapturesChanged, Guest};
-pub(crate) use self::serve::Desk;
+pub(crate) use self::client_only::CapturePage;
+pub use self::client_only::{CapturedSubjects, CapturesChanged, ClientOnlyNode};
+pub(crate) use self::codec::{PeerRequest, PeerResponse, ResponseBody};
+pub(crate) use self::serve::PeerService;
 use crate::meta::MetaMachine;
 
 /// Timeout for a peer's response. The request may still take effect afterwards.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for a leader lookup.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Delay between two rounds of leader lookups.
-const LEADER_PAUSE: Duration = Duration::from_millis(100);
+const LEADER_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A group's Raft membership, as reported by its leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Led {
+pub(crate) struct LeaderReport {
     pub(crate) group: u32,
     /// 0 if the leader runs an older version that does not report it.
     pub(crate) term: u64,
@@ -79,34 +79,34 @@ impl Peers {
     }
 
     /// Sends a request to a node. Requests to the same node arrive in call order.
-    pub(crate) fn ask<T: Body>(
+    pub(crate) fn request<T: ResponseBody>(
         &self,
         node: NodeId,
-        question: &Question,
-    ) -> impl Future<Output = Answered<T>> + Send + use<T> {
-        self.ask_within(node, question, ANSWER_TIMEOUT)
+        request: &PeerRequest,
+    ) -> impl Future<Output = PeerResponse<T>> + Send + use<T> {
+        self.request_with_timeout(node, request, RESPONSE_TIMEOUT)
     }
 
     /// Like [`request`](Self::request), with a custom timeout.
-    pub(crate) fn ask_within<T: Body>(
+    pub(crate) fn request_with_timeout<T: ResponseBody>(
         &self,
         node: NodeId,
-        question: &Question,
+        request: &PeerRequest,
         timeout: Duration,
-    ) -> impl Future<Output = Answered<T>> + Send + use<T> {
-        ask(&self.transport, node, question, timeout)
+    ) -> impl Future<Output = PeerResponse<T>> + Send + use<T> {
+        send_request(&self.transport, node, request, timeout)
     }
 
     /// The known and connected leader of a group without a local replica.
     pub(crate) fn leader_of(&self, group: u32) -> Option<NodeId> {
         let known = self.leaders().get(&group).map(|(node, _)| *node);
-        let alone = || {
+        let sole_member = || {
             let group = self.meta.with_members(|members| members.group(group).cloned())?;
             // A group that has only ever had one member is led by that member.
-            let is_alone = group.members.len() == 1 && group.members == group.founders;
-            group.members.first().copied().filter(|_| is_alone)
+            let is_sole_member = group.members.len() == 1 && group.members == group.initial_voters;
+            group.members.first().copied().filter(|_| is_sole_member)
         };
-        known.or_else(alone).filter(|node| self.is_connected(*node))
+        known.or_else(sole_member).filter(|node| self.is_connected(*node))
     }
 
     /// The term in which `node` reported that it leads the group.
@@ -121,18 +121,19 @@ impl Peers {
             if self.leader_of(group).is_some() {
                 return;
             }
-            for member in self.may_know(group) {
-                let answer = self.ask_within(member, &Question::Leader { group }, LEADER_TIMEOUT);
-                if let Answered::Done(leader @ 1..) = answer.await {
+            for member in self.leader_lookup_candidates(group) {
+                let response =
+                    self.request_with_timeout(member, &PeerRequest::Leader { group }, LEADER_TIMEOUT);
+                if let PeerResponse::Done(leader @ 1..) = response.await {
                     self.leaders().insert(group, (leader, 0));
                 }
             }
-            tokio::time::sleep(LEADER_PAUSE).await;
+            tokio::time::sleep(LEADER_RETRY_DELAY).await;
         }
     }
 
     /// Records a node's report that it leads the group.
-    pub(crate) fn note_leader(&self, group: u32, node: NodeId, term: u64) {
+    pub(crate) fn set_leader(&self, group: u32, node: NodeId, term: u64) {
         self.leaders().insert(group, (node, term));
     }
 
@@ -145,7 +146,7 @@ impl Peers {
     }
 
     /// The nodes to query for a group's leader, members first. While the group's replicas move, other nodes may know it.
-    fn may_know(&self, group: u32) -> Vec<NodeId> {
+    fn leader_lookup_candidates(&self, group: u32) -> Vec<NodeId> {
         self.meta.with_members(|all| {
             let is_member = |id: &NodeId| all.group(group).is_some_and(|group| group.members.contains(id));
             let others = all.nodes().map(|node| node.id);
@@ -163,23 +164,23 @@ impl Peers {
 }
 
 /// Sends a request to a node. It is queued before this returns, without polling the future.
-fn ask<T: Body>(
+fn send_request<T: ResponseBody>(
     transport: &Transport,
     node: NodeId,
-    question: &Question,
+    request: &PeerRequest,
     timeout: Duration,
-) -> impl Future<Output = Answered<T>> + Send + use<T> {
-    let asked = transport.call(node, Service::Ask, question.encode(), timeout);
-    let asked: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(asked);
+) -> impl Future<Output = PeerResponse<T>> + Send + use<T> {
+    let call = transport.call(node, Service::Ask, request.encode(), timeout);
+    let call: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(call);
     async move {
-        match asked.await {
-            Ok(answer) => codec::decode_answered(&answer).unwrap_or_else(|error| {
+        match call.await {
+            Ok(response) => codec::decode_response(&response).unwrap_or_else(|error| {
                 tracing::warn!(node, %error, "malformed response from peer");
-                Answered::Unknown
+                PeerResponse::Unknown
             }),
             // Nothing was sent.
-            Err(CallError::Unreachable | CallError::Full | CallError::TooLarge) => Answered::NotLeader,
-            Err(CallError::Lost | CallError::TimedOut) => Answered::Unknown,
+            Err(CallError::Unreachable | CallError::Full | CallError::TooLarge) => PeerResponse::NotLeader,
+            Err(CallError::Lost | CallError::TimedOut) => PeerResponse::Unknown,
         }
     }
 }

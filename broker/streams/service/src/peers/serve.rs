@@ -3,96 +3,109 @@
 use std::sync::Weak;
 
 use bytes::Bytes;
-use mainstem_transport::{Answer, Handler, NodeId};
+use mainstem_transport::{Handler, NodeId, Responder};
 
-use super::Led;
-use super::codec::{Answered, Body, Question, encode_answered};
-use super::guest::Captures;
+use super::LeaderReport;
+use super::client_only::CapturePage;
+use super::codec::{PeerRequest, PeerResponse, ResponseBody, encode_response};
 use crate::Streams;
 use crate::command::share::{nth, select};
 use crate::command::{self, Decoded, Outcome, StreamId};
 use crate::error::Error;
-use crate::meta::{Changed, MetaCommand};
+use crate::meta::{MetaChange, MetaCommand};
 use crate::proposer::Leader;
 use crate::types::StreamInfo;
 
 /// The transport handler for peer requests.
-pub(crate) struct Desk(Weak<Streams>);
+pub(crate) struct PeerService(Weak<Streams>);
 
-impl Desk {
+impl PeerService {
     pub(crate) fn new(streams: Weak<Streams>) -> Self {
         Self(streams)
     }
 }
 
-impl Handler for Desk {
+impl Handler for PeerService {
     fn message(&self, _from: NodeId, _body: Bytes) {}
 
-    fn request(&self, from: NodeId, body: Bytes, answer: Answer) {
+    fn request(&self, from: NodeId, body: Bytes, responder: Responder) {
         let Some(streams) = self.0.upgrade() else {
-            return send::<u64>(answer, &Answered::NotLeader);
+            return send::<u64>(responder, &PeerResponse::NotLeader);
         };
-        match Question::decode(&body) {
-            Ok(Question::Propose {
+        match PeerRequest::decode(&body) {
+            Ok(PeerRequest::Propose {
                 group,
                 term,
                 published,
                 commands,
                 ends,
-            }) => propose(&streams, (group, term), published, (commands, ends), answer),
-            Ok(Question::Names(command)) if !MetaCommand::is_valid(&command) => {
+            }) => propose(&streams, (group, term), published, (commands, ends), responder),
+            Ok(PeerRequest::ProposeMetadata(command)) if !MetaCommand::is_valid(&command) => {
                 tracing::warn!(from, "malformed metadata change from peer");
-                send::<Changed>(answer, &Answered::Refused(Error::NotAvailable));
+                send::<MetaChange>(responder, &PeerResponse::Refused(Error::NotAvailable));
             }
-            Ok(Question::Names(command)) => {
-                let proposed = streams.propose_names(command);
-                tokio::spawn(async move { send::<Changed>(answer, &proposed.await) });
+            Ok(PeerRequest::ProposeMetadata(command)) => {
+                let proposed = streams.propose_metadata(command);
+                tokio::spawn(async move { send::<MetaChange>(responder, &proposed.await) });
             }
-            Ok(Question::Describe(ids)) => {
+            Ok(PeerRequest::Describe(ids)) => {
                 tokio::spawn(async move {
-                    let described = streams.describe_here(&ids);
-                    send::<Vec<(StreamId, StreamInfo)>>(answer, &Answered::Done(described));
+                    let described = streams.describe_local(&ids);
+                    send::<Vec<(StreamId, StreamInfo)>>(responder, &PeerResponse::Done(described));
                 });
             }
-            Ok(Question::Front(question)) => {
-                let asked = streams.dispatch(question);
+            Ok(PeerRequest::Front(call)) => {
+                let pending = streams.dispatch(call);
                 tokio::spawn(async move {
-                    match asked.await.flatten() {
-                        Some(said) => send::<Bytes>(answer, &Answered::Done(said)),
-                        None => send::<Bytes>(answer, &Answered::NotLeader),
+                    match pending.await.flatten() {
+                        Some(response) => send::<Bytes>(responder, &PeerResponse::Done(response)),
+                        None => send::<Bytes>(responder, &PeerResponse::NotLeader),
                     }
                 });
             }
-            Ok(Question::Leader { group }) => {
+            Ok(PeerRequest::Leader { group }) => {
                 let leader = match streams.leader_of_group(group) {
-                    Leader::Here => streams.node_id(),
-                    Leader::There(node) => node,
-                    Leader::Nobody => 0,
+                    Leader::Local => streams.node_id(),
+                    Leader::Remote(node) => node,
+                    Leader::Unknown => 0,
                 };
-                send::<u64>(answer, &Answered::Done(leader));
+                send::<u64>(responder, &PeerResponse::Done(leader));
             }
-            Ok(Question::Hold { group }) => {
-                streams.controller.hold(group);
-                send::<u64>(answer, &Answered::Done(u64::from(group)));
+            Ok(PeerRequest::PinLeadership { group }) => {
+                streams.controller.pin(group);
+                send::<u64>(responder, &PeerResponse::Done(u64::from(group)));
             }
-            Ok(Question::Named(ids)) => {
-                tokio::spawn(async move { send::<Vec<StreamId>>(answer, &streams.named(&ids).await) });
-            }
-            Ok(Question::Captured { version, after, most }) => {
+            Ok(PeerRequest::ConfirmStreams(ids)) => {
                 tokio::spawn(async move {
-                    send::<Captures>(answer, &streams.captured(version, after, most).await);
+                    send::<Vec<StreamId>>(responder, &streams.confirm_recorded(&ids).await)
                 });
             }
-            Ok(Question::Led) => send::<Vec<Led>>(answer, &Answered::Done(streams.controller.led())),
-            Ok(Question::Counts { group }) => {
-                tokio::spawn(async move { send::<u64>(answer, &streams.counts(group, from).await) });
+            Ok(PeerRequest::ListCaptures {
+                version,
+                after,
+                limit,
+            }) => {
+                tokio::spawn(async move {
+                    send::<CapturePage>(responder, &streams.captured_subjects(version, after, limit).await);
+                });
             }
-            Ok(Question::Join(node)) => {
-                tokio::spawn(async move { send::<u64>(answer, &streams.controller.take_in(node).await) });
+            Ok(PeerRequest::LedGroups) => send::<Vec<LeaderReport>>(
+                responder,
+                &PeerResponse::Done(streams.controller.leader_reports()),
+            ),
+            Ok(PeerRequest::IsMember { group }) => {
+                tokio::spawn(async move {
+                    send::<u64>(responder, &streams.handle_membership_query(group, from).await)
+                });
+            }
+            Ok(PeerRequest::Join(node)) => {
+                tokio::spawn(
+                    async move { send::<u64>(responder, &streams.controller.handle_join(node).await) },
+                );
             }
             Err(error) => {
                 tracing::warn!(from, %error, "malformed request from peer");
-                send::<u64>(answer, &Answered::Refused(Error::NotAvailable));
+                send::<u64>(responder, &PeerResponse::Refused(Error::NotAvailable));
             }
         }
     }
@@ -104,47 +117,49 @@ fn propose(
     (group, term): (u32, u64),
     published: bool,
     (commands, ends): (Vec<u8>, Vec<u32>),
-    answer: Answer,
+    responder: Responder,
 ) {
-    let lane = streams.leading_lane(group);
-    let Some(lane) = lane.filter(|lane| term == 0 || lane.way.term() == term) else {
-        return send::<Vec<Outcome>>(answer, &Answered::NotLeader);
+    let replica = streams.leading_replica(group);
+    let Some(replica) = replica.filter(|replica| term == 0 || replica.route.term() == term) else {
+        return send::<Vec<Outcome>>(responder, &PeerResponse::NotLeader);
     };
-    let mut taken = Taken::whole(commands, ends);
-    if !taken.is_valid() {
+    let mut forwarded = ForwardedCommands::new(commands, ends);
+    if !forwarded.is_valid() {
         // A newer node may send commands that this one cannot apply.
-        return send::<Vec<Outcome>>(answer, &Answered::Refused(Error::NotAvailable));
+        return send::<Vec<Outcome>>(responder, &PeerResponse::Refused(Error::NotAvailable));
     }
     if published {
         // Usage limits are checked here, since the forwarding node does not know the streams' usage.
-        taken.refuse(|stream, bytes| streams.is_over(stream, bytes));
+        forwarded.refuse(|stream, bytes| streams.quota_error(stream, bytes));
     }
-    let Taken {
+    let ForwardedCommands {
         commands,
         ends,
         refused,
-    } = taken;
-    let outcomes = lane.door.submit_forwarded(commands, ends, published, term);
+    } = forwarded;
+    let outcomes = replica
+        .proposals
+        .submit_forwarded(commands, ends, published, term);
     tokio::spawn(async move {
-        let answered = match outcomes.await {
-            Ok(Ok(outcomes)) => Answered::Done(with_refused(outcomes, refused)),
-            Ok(Err(error)) => Answered::Refused(error),
-            Err(_) => Answered::Unknown,
+        let response = match outcomes.await {
+            Ok(Ok(outcomes)) => PeerResponse::Done(with_refused(outcomes, refused)),
+            Ok(Err(error)) => PeerResponse::Refused(error),
+            Err(_) => PeerResponse::Unknown,
         };
-        send::<Vec<Outcome>>(answer, &answered);
+        send::<Vec<Outcome>>(responder, &response);
     });
 }
 
 /// Forwarded commands, separated from those that are refused before proposing.
-struct Taken {
+struct ForwardedCommands {
     commands: Vec<u8>,
     ends: Vec<u32>,
     /// Original index and error of each refused command, in order.
     refused: Vec<(usize, Error)>,
 }
 
-impl Taken {
-    fn whole(commands: Vec<u8>, ends: Vec<u32>) -> Self {
+impl ForwardedCommands {
+    fn new(commands: Vec<u8>, ends: Vec<u32>) -> Self {
         Self {
             commands,
             ends,
@@ -155,33 +170,33 @@ impl Taken {
     fn is_valid(&self) -> bool {
         let command = |at| nth(&self.commands, &self.ends, at);
         (0..self.ends.len()).all(|at| match Decoded::decode(command(at).unwrap_or_default()) {
-            Ok(Decoded::Share(_, share)) => share.publish(at, command).is_ok(),
+            Ok(Decoded::Share(_, share)) => share.resolve(at, command).is_ok(),
             decoded => decoded.is_ok(),
         })
     }
 
     /// Refuses the publishes for which `check` returns an error.
-    fn refuse(&mut self, why: impl Fn(StreamId, usize) -> Option<Error>) {
+    fn refuse(&mut self, check: impl Fn(StreamId, usize) -> Option<Error>) {
         let mut start = 0;
         let mut last: Option<(StreamId, Option<Error>)> = None;
-        for (place, end) in self.ends.iter().enumerate() {
+        for (index, end) in self.ends.iter().enumerate() {
             let command = &self.commands[start..*end as usize];
             start = *end as usize;
             let Some(stream) = command::published_to(command) else {
                 continue;
             };
             // Check a group's total size once; its members then reuse the result.
-            if let Some((_, group)) = command::Group::of(command) {
+            if let Some((_, group)) = command::Group::from_command(command) {
                 let bytes = self
                     .ends
-                    .get(place + group.count as usize)
+                    .get(index + group.count as usize)
                     .map_or(0, |last| last - end);
-                last = Some((stream, why(stream, bytes as usize)));
+                last = Some((stream, check(stream, bytes as usize)));
             }
-            let known = last.take().filter(|(of, _)| *of == stream);
-            let (_, error) = last.insert(known.unwrap_or_else(|| (stream, why(stream, command.len()))));
+            let known = last.take().filter(|(id, _)| *id == stream);
+            let (_, error) = last.insert(known.unwrap_or_else(|| (stream, check(stream, command.len()))));
             if let Some(error) = error {
-                self.refused.push((place, error.clone()));
+                self.refused.push((index, error.clone()));
             }
         }
         if !self.refused.is_empty() {
@@ -190,8 +205,8 @@ impl Taken {
     }
 
     fn drop_refused(&mut self) {
-        let mut refused = self.refused.iter().map(|(place, _)| *place).peekable();
-        let left = (0..self.ends.len()).filter(|place| refused.next_if_eq(place).is_none());
+        let mut refused = self.refused.iter().map(|(index, _)| *index).peekable();
+        let left = (0..self.ends.len()).filter(|index| refused.next_if_eq(index).is_none());
         (self.commands, self.ends) = select(left, |at| nth(&self.commands, &self.ends, at));
     }
 }
@@ -199,14 +214,14 @@ impl Taken {
 /// Merges the refusals into the outcomes, at their original indexes.
 fn with_refused(outcomes: Vec<Outcome>, refused: Vec<(usize, Error)>) -> Vec<Outcome> {
     let mut all = outcomes;
-    for (place, error) in refused {
-        all.insert(place.min(all.len()), Outcome::Refused(error));
+    for (index, error) in refused {
+        all.insert(index.min(all.len()), Outcome::Refused(error));
     }
     all
 }
 
-pub(super) fn send<T: Body>(answer: Answer, answered: &Answered<T>) {
-    answer.send(encode_answered(answered));
+pub(super) fn send<T: ResponseBody>(responder: Responder, response: &PeerResponse<T>) {
+    responder.send(encode_response(response));
 }
 
 #[cfg(test)]
@@ -217,7 +232,7 @@ mod tests {
     use crate::command::{Conditions, Publish};
 
     #[test]
-    fn refused_publishes_keep_their_places() {
+    fn refusals_keep_their_original_indexes() {
         let (mut commands, mut ends) = (Vec::new(), Vec::new());
         for number in 0..6_u64 {
             let payload = number.to_string();
@@ -234,11 +249,11 @@ mod tests {
             publish.encode(StreamId(number / 2), &mut commands);
             ends.push(commands.len() as u32);
         }
-        let mut taken = Taken::whole(commands, ends);
-        taken.refuse(|stream, _| (stream == StreamId(1)).then_some(Error::AccountResourcesExceeded));
-        assert_eq!(taken.ends.len(), 4);
+        let mut forwarded = ForwardedCommands::new(commands, ends);
+        forwarded.refuse(|stream, _| (stream == StreamId(1)).then_some(Error::AccountResourcesExceeded));
+        assert_eq!(forwarded.ends.len(), 4);
         let stored = |seq| Outcome::Stored { seq };
-        let all = with_refused((1..=4).map(stored).collect(), taken.refused);
+        let all = with_refused((1..=4).map(stored).collect(), forwarded.refused);
         let refused = Outcome::Refused(Error::AccountResourcesExceeded);
         assert_eq!(
             all,

@@ -6,14 +6,14 @@ use mainstem_record::Record;
 
 use super::Pipeline;
 use super::chunk::Chunk;
-use super::door::Door;
+use super::proposal_queue::ProposalQueue;
 use super::tickets::{Publishers, Tickets};
 use crate::command::{Publish, Share, Storable};
-use crate::entrance::Moment;
 use crate::error::Error;
+use crate::events::FrontId;
 use crate::handle::StreamRef;
-use crate::outlet::FrontId;
-use crate::{Level2, Level4};
+use crate::ingress::RedirectEpoch;
+use crate::{Format2, Format4};
 
 /// Estimated encoding overhead of a publish command.
 const OVERHEAD_BYTES: usize = 32;
@@ -23,16 +23,16 @@ const OVERHEAD_BYTES: usize = 32;
 pub struct PublishBatch {
     front: FrontId,
     /// The chunks being built, each for one proposal queue and account.
-    begun: Vec<Begun>,
+    chunks: Vec<OpenChunk>,
     /// The redirect epoch in which the chunks' proposal queues were looked up.
-    moment: Option<Moment>,
+    epoch: Option<RedirectEpoch>,
     /// Counter that assigns IDs to shared messages.
     shared: u64,
 }
 
-struct Begun {
-    door: Arc<Door>,
-    makes_room: bool,
+struct OpenChunk {
+    proposals: Arc<ProposalQueue>,
+    frees_space: bool,
     commands: Vec<u8>,
     ends: Vec<u32>,
     tickets: Tickets,
@@ -43,31 +43,31 @@ struct Begun {
 /// Identifies one message that is published to several streams.
 #[derive(Clone, Copy, Debug)]
 pub struct Sharing {
-    number: u64,
+    id: u64,
     allows_conditions: bool,
 }
 
 impl PublishBatch {
     /// Starts a message that is [written once](Publishing::push_shared) for all of its streams in the same group.
-    pub fn share(&mut self, _: Level2) -> Sharing {
+    pub fn share(&mut self, _: Format2) -> Sharing {
         self.shared += 1;
         Sharing {
-            number: self.shared,
+            id: self.shared,
             allows_conditions: false,
         }
     }
 
     /// Like [`share`](Self::share), but each stream's copy may have its own conditions.
-    pub fn share_conditional(&mut self, _: Level4) -> Sharing {
+    pub fn share_conditional(&mut self, _: Format4) -> Sharing {
         self.shared += 1;
         Sharing {
-            number: self.shared,
+            id: self.shared,
             allows_conditions: true,
         }
     }
 
     /// Creates a batch whose outcomes are reported to `front`.
-    pub fn of(front: FrontId) -> Self {
+    pub fn for_front(front: FrontId) -> Self {
         Self {
             front,
             ..Self::default()
@@ -98,7 +98,7 @@ impl PublishBatch {
         messages: usize,
         bytes: usize,
     ) -> Result<Publishing<'a>, Error> {
-        match stream.is_over(bytes) {
+        match stream.limit_error(bytes) {
             Some(error) => Err(error),
             None => Ok(self.begin((stream, false), pipeline, messages, bytes)),
         }
@@ -106,72 +106,72 @@ impl PublishBatch {
 
     /// Like [`to`](Self::to), for a record that allows messages to be removed. It bypasses limits and the disk-full check, since
     /// space could otherwise never be freed.
-    pub fn to_make_room<'a>(&'a mut self, stream: &'a StreamRef, bytes: usize) -> Publishing<'a> {
+    pub fn to_free_space<'a>(&'a mut self, stream: &'a StreamRef, bytes: usize) -> Publishing<'a> {
         self.begin((stream, true), None, 1, bytes)
     }
 
     fn begin<'a>(
         &'a mut self,
-        (stream, makes_room): (&'a StreamRef, bool),
+        (stream, frees_space): (&'a StreamRef, bool),
         pipeline: Option<&Pipeline>,
         messages: usize,
         bytes: usize,
     ) -> Publishing<'a> {
-        let (door, moment) = stream.entrance().look();
+        let (proposals, epoch) = stream.ingress().lookup();
         // After a redirect, the stream may have a different queue. Send the collected publishes first, so that new ones cannot
         // overtake them.
-        if !self.moment.as_ref().is_some_and(|of| of.is_same(&moment)) {
+        if !self.epoch.as_ref().is_some_and(|current| current.is_same(&epoch)) {
             self.send();
-            self.moment = Some(moment.keep());
+            self.epoch = Some(epoch.into_owned());
         }
         let account = stream.account();
-        let is_its = |begun: &Begun| {
-            Arc::ptr_eq(&begun.door, &door)
-                && Arc::ptr_eq(begun.tickets.account(), account)
-                && begun.makes_room == makes_room
+        let is_match = |open: &OpenChunk| {
+            Arc::ptr_eq(&open.proposals, &proposals)
+                && Arc::ptr_eq(open.tickets.account(), account)
+                && open.frees_space == frees_space
         };
         // Only the queue's last chunk may grow, which preserves the order of all publishes.
-        let last = self.begun.iter().rposition(is_its);
-        let last = last.filter(|at| self.begun[*at].tickets.pipeline.as_ref() == pipeline);
+        let last = self.chunks.iter().rposition(is_match);
+        let last = last.filter(|at| self.chunks[*at].tickets.pipeline.as_ref() == pipeline);
         let at = last.unwrap_or_else(|| {
             let mut tickets = Tickets::new(self.front, Arc::clone(account));
             tickets.pipeline = pipeline.cloned();
-            self.begun.push(Begun {
-                door: Arc::clone(&door),
-                makes_room,
+            self.chunks.push(OpenChunk {
+                proposals: Arc::clone(&proposals),
+                frees_space,
                 commands: Vec::new(),
                 ends: Vec::new(),
                 tickets,
                 shared: None,
             });
-            self.begun.len() - 1
+            self.chunks.len() - 1
         });
-        let begun = &mut self.begun[at];
-        begun.commands.reserve(bytes + messages * OVERHEAD_BYTES);
-        Publishing { stream, begun }
+        let open = &mut self.chunks[at];
+        open.commands.reserve(bytes + messages * OVERHEAD_BYTES);
+        Publishing { stream, chunk: open }
     }
 
     /// Submits all publishes. Outcomes are reported through [`StreamEvents::published`](crate::StreamEvents::published),
     /// immediately for any that cannot be queued.
     pub fn send(&mut self) {
-        let Some(moment) = self.moment.take() else {
+        let Some(epoch) = self.epoch.take() else {
             return;
         };
-        let _passing = moment.pass();
-        let is_as_it_was = moment.is_now();
-        for begun in self.begun.drain(..) {
-            if begun.ends.is_empty() {
+        let _guard = epoch.block_redirects();
+        let is_current = epoch.is_current();
+        for open in self.chunks.drain(..) {
+            if open.ends.is_empty() {
                 continue;
             }
-            let chunk = Chunk::of_publishers(begun.commands, begun.ends, Publishers::new(begun.tickets));
-            let chunk = if begun.makes_room {
-                chunk.making_room()
+            let chunk = Chunk::from_publishers(open.commands, open.ends, Publishers::new(open.tickets));
+            let chunk = if open.frees_space {
+                chunk.freeing_space()
             } else {
                 chunk
             };
-            match is_as_it_was {
-                true => begun.door.take_in(chunk),
-                false => begun.door.take_in_where_it_belongs(chunk),
+            match is_current {
+                true => open.proposals.admit(chunk),
+                false => open.proposals.admit_by_stream(chunk),
             }
         }
     }
@@ -180,14 +180,14 @@ impl PublishBatch {
 /// Adds publishes for one stream to a batch.
 pub struct Publishing<'a> {
     stream: &'a StreamRef,
-    begun: &'a mut Begun,
+    chunk: &'a mut OpenChunk,
 }
 
 impl Publishing<'_> {
     /// Adds a message. The `ticket` is opaque, and is returned with the outcome; if it is empty, no outcome is reported.
     pub fn push(&mut self, message: &(impl Storable + ?Sized), ticket: &[u8]) {
-        self.stream.encode(message, &mut self.begun.commands);
-        self.begun.shared = None;
+        self.stream.encode(message, &mut self.chunk.commands);
+        self.chunk.shared = None;
         self.end(ticket);
     }
 
@@ -198,10 +198,10 @@ impl Publishing<'_> {
         let (Some(sharing), Record::Native(native)) = (sharing, &message.record) else {
             return self.push(message, ticket);
         };
-        let ordinal = self.begun.ends.len();
-        match self.begun.shared {
+        let ordinal = self.chunk.ends.len();
+        match self.chunk.shared {
             Some((last, first))
-                if last == sharing.number && (sharing.allows_conditions || message.conditions.is_none()) =>
+                if last == sharing.id && (sharing.allows_conditions || message.conditions.is_none()) =>
             {
                 let mut conditions = Vec::new();
                 if !message.conditions.is_none() {
@@ -212,21 +212,21 @@ impl Publishing<'_> {
                     distance: ordinal - first,
                     subject: native.subject,
                 };
-                share.encode(self.stream.id(), &mut self.begun.commands);
+                share.encode(self.stream.id(), &mut self.chunk.commands);
                 self.end(ticket);
             }
             _ => {
                 self.push(message, ticket);
-                self.begun.shared = Some((sharing.number, ordinal));
+                self.chunk.shared = Some((sharing.id, ordinal));
             }
         }
     }
 
     fn end(&mut self, ticket: &[u8]) {
-        let (stream, begun) = (self.stream, &mut *self.begun);
-        begun.ends.push(begun.commands.len() as u32);
-        let is_silent = stream.is_silent() && !begun.tickets.front().wants_every_answer();
+        let (stream, chunk) = (self.stream, &mut *self.chunk);
+        chunk.ends.push(chunk.commands.len() as u32);
+        let is_silent = stream.is_no_ack() && !chunk.tickets.front().wants_all_outcomes();
         let ticket = if is_silent { b"" } else { ticket };
-        begun.tickets.push((stream.id(), stream.name()), ticket);
+        chunk.tickets.push((stream.id(), stream.name()), ticket);
     }
 }

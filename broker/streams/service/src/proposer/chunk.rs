@@ -12,13 +12,13 @@ use crate::command::{Group, Outcome, StreamId};
 use crate::error::Error;
 
 /// The response to a caller: one outcome per command, or the error for all of them.
-pub(crate) type Answer = Result<Vec<Outcome>, Error>;
+pub(crate) type ChunkResult = Result<Vec<Outcome>, Error>;
 
 /// Memory overhead charged per chunk.
-const CHUNK_BYTES: usize = 256;
+const CHUNK_OVERHEAD_BYTES: usize = 256;
 
 /// Memory overhead charged per command, for its end offset and waiter.
-const COMMAND_BYTES: usize = 64;
+const COMMAND_OVERHEAD_BYTES: usize = 64;
 
 /// Concatenated encoded commands that were submitted together.
 pub(crate) struct Chunk {
@@ -50,26 +50,30 @@ pub(crate) enum Waiters {
     Publishers(Publishers),
     /// One caller for all commands.
     Caller {
-        tell: oneshot::Sender<Answer>,
+        reply: oneshot::Sender<ChunkResult>,
         count: usize,
     },
 }
 
 impl Chunk {
     /// Commands of one caller, to be applied in one entry.
-    pub(crate) fn of_caller(commands: Vec<u8>, ends: Vec<u32>, tell: oneshot::Sender<Answer>) -> Self {
+    pub(crate) fn from_caller(
+        commands: Vec<u8>,
+        ends: Vec<u32>,
+        reply: oneshot::Sender<ChunkResult>,
+    ) -> Self {
         Self {
             scope: Scope::Anywhere,
-            ..Self::of_node(commands, ends, false, tell)
+            ..Self::from_peer(commands, ends, false, reply)
         }
     }
 
     /// Commands that another node forwards, to be applied in one entry.
-    pub(crate) fn of_node(
+    pub(crate) fn from_peer(
         commands: Vec<u8>,
         ends: Vec<u32>,
         published: bool,
-        tell: oneshot::Sender<Answer>,
+        reply: oneshot::Sender<ChunkResult>,
     ) -> Self {
         let count = ends.len();
         Self {
@@ -78,12 +82,12 @@ impl Chunk {
             published,
             scope: Scope::Here,
             is_broken: None,
-            waiters: Waiters::Caller { tell, count },
+            waiters: Waiters::Caller { reply, count },
         }
     }
 
     /// Publishes with one ticket each.
-    pub(super) fn of_publishers(commands: Vec<u8>, ends: Vec<u32>, publishers: Publishers) -> Self {
+    pub(super) fn from_publishers(commands: Vec<u8>, ends: Vec<u32>, publishers: Publishers) -> Self {
         debug_assert_eq!(ends.len(), publishers.len());
         Self {
             commands,
@@ -96,13 +100,13 @@ impl Chunk {
     }
 
     /// Makes a full disk refuse the chunk, like client publishes.
-    pub(crate) fn like_published(mut self) -> Self {
+    pub(crate) fn treat_as_published(mut self) -> Self {
         self.published = true;
         self
     }
 
     /// Exempts the chunk from the disk-full check, because it allows messages to be removed.
-    pub(super) fn making_room(mut self) -> Self {
+    pub(super) fn freeing_space(mut self) -> Self {
         self.published = false;
         self
     }
@@ -117,17 +121,20 @@ impl Chunk {
 
     /// Splits the chunk in command order. Each part has the local publishes to one stream that satisfies `is_wanted`, or to
     /// other streams (`None`).
-    pub(super) fn part(self, is_wanted: impl Fn(StreamId) -> bool) -> Vec<(Option<StreamId>, Self)> {
+    pub(super) fn split_by_stream(
+        self,
+        is_wanted: impl Fn(StreamId) -> bool,
+    ) -> Vec<(Option<StreamId>, Self)> {
         let Waiters::Publishers(publishers) = &self.waiters else {
             return vec![(None, self)];
         };
         let mut first = 0;
-        let of_wanted = publishers.split(|stream| Some(stream).filter(|stream| is_wanted(*stream)));
-        let parts = of_wanted.into_iter().map(|(stream, publishers)| {
+        let by_stream = publishers.split(|stream| Some(stream).filter(|stream| is_wanted(*stream)));
+        let parts = by_stream.into_iter().map(|(stream, publishers)| {
             let (commands, ends) = select(first..first + publishers.len(), |at| self.command(at));
             let chunk = Self {
                 published: self.published,
-                ..Self::of_publishers(commands, ends, publishers)
+                ..Self::from_publishers(commands, ends, publishers)
             };
             first += chunk.len();
             (stream, chunk)
@@ -136,7 +143,7 @@ impl Chunk {
     }
 
     /// Drops the first `count` commands, whose waiters were already taken.
-    pub(crate) fn without(self, count: usize) -> Self {
+    pub(crate) fn skip_commands(self, count: usize) -> Self {
         if count == 0 {
             return self;
         }
@@ -150,27 +157,28 @@ impl Chunk {
 
     /// The memory charged for the chunk.
     pub(crate) fn bytes(&self) -> usize {
-        CHUNK_BYTES + self.commands.len() + self.ends.len() * COMMAND_BYTES
+        CHUNK_OVERHEAD_BYTES + self.commands.len() + self.ends.len() * COMMAND_OVERHEAD_BYTES
     }
 
     /// Number of commands starting at `from` that fit into `max_bytes`. At least one, and extended so that no shared message or
     /// `Group` is split.
-    pub(crate) fn fitting(&self, from: usize, room: usize) -> usize {
+    pub(crate) fn count_fitting(&self, from: usize, max_bytes: usize) -> usize {
         let start = self.start(from);
-        let fitting = self.ends[from..].partition_point(|&end| end as usize - start <= room);
-        let group_end = |at: usize| Some(at + 1 + Group::of(self.command(from + at)?)?.1.count as usize);
+        let fitting = self.ends[from..].partition_point(|&end| end as usize - start <= max_bytes);
+        let group_end =
+            |at: usize| Some(at + 1 + Group::from_command(self.command(from + at)?)?.1.count as usize);
         if from + fitting < self.len()
             && let Some(end) = (0..fitting.max(1)).rev().find_map(group_end)
             && end > fitting
         {
             return end;
         }
-        let behind = (from + fitting.max(1)..).map_while(|at| self.command(at));
-        fitting.max(1) + behind.take_while(|command| is_share(command)).count()
+        let following = (from + fitting.max(1)..).map_while(|at| self.command(at));
+        fitting.max(1) + following.take_while(|command| is_share(command)).count()
     }
 
-    fn command(&self, number: usize) -> Option<&[u8]> {
-        nth(&self.commands, &self.ends, number)
+    fn command(&self, ordinal: usize) -> Option<&[u8]> {
+        nth(&self.commands, &self.ends, ordinal)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -189,7 +197,7 @@ impl Chunk {
     }
 
     /// Makes the chunk fail if an earlier chunk with the same flag was refused.
-    pub(crate) fn behind(mut self, is_broken: &Arc<AtomicBool>) -> Self {
+    pub(crate) fn chained(mut self, is_broken: &Arc<AtomicBool>) -> Self {
         self.is_broken = Some(Arc::clone(is_broken));
         self
     }
@@ -214,7 +222,7 @@ impl Chunk {
     }
 
     /// Whether the chunk may span several entries. A caller's commands stay together.
-    pub(crate) fn may_be_cut(&self) -> bool {
+    pub(crate) fn may_be_split(&self) -> bool {
         matches!(self.waiters, Waiters::Publishers { .. })
     }
 
@@ -232,12 +240,12 @@ impl Chunk {
         match &mut self.waiters {
             Waiters::Publishers(publishers) => Waiters::Publishers(publishers.take(count)),
             Waiters::Caller { .. } => {
-                let (nobody, _) = oneshot::channel();
-                let nothing = Waiters::Caller {
-                    tell: nobody,
+                let (closed, _) = oneshot::channel();
+                let placeholder = Waiters::Caller {
+                    reply: closed,
                     count: 0,
                 };
-                std::mem::replace(&mut self.waiters, nothing)
+                std::mem::replace(&mut self.waiters, placeholder)
             }
         }
     }
@@ -250,10 +258,10 @@ impl Chunk {
         self.waiters
     }
 
-    fn start(&self, number: usize) -> usize {
-        match number {
+    fn start(&self, ordinal: usize) -> usize {
+        match ordinal {
             0 => 0,
-            _ => self.ends[number - 1] as usize,
+            _ => self.ends[ordinal - 1] as usize,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstem_record::{EntryBuilder, EntryReader};
 
-use super::way::{Failure, Landing, Way};
+use super::route::{LeaderRoute, ProposalFailure, ProposalResult};
 use crate::command::share::unshared;
 use crate::command::{Group, Outcome, Storable, published_to};
 use crate::counter::{self, STALE};
@@ -24,9 +24,14 @@ pub(crate) struct Counters {
 
 impl Counters {
     /// Proposes the entry, and then retries its stale increments.
-    pub(super) async fn propose(self: Arc<Self>, way: Arc<Way>, term: u64, data: Bytes) -> Landing {
-        let entry = EntryReader::new(&data).map_err(|_| Failure::Refused(Error::BadRequest))?;
-        let mut outcomes = self.propose_once(&way, term, data.clone()).await?;
+    pub(super) async fn propose(
+        self: Arc<Self>,
+        route: Arc<LeaderRoute>,
+        term: u64,
+        data: Bytes,
+    ) -> ProposalResult {
+        let entry = EntryReader::new(&data).map_err(|_| ProposalFailure::Refused(Error::BadRequest))?;
+        let mut outcomes = self.propose_once(&route, term, data.clone()).await?;
         let streams = counter::streams_in(&self.machine, &data);
         let stream_at = |ordinal: usize| entry.command(ordinal).and_then(published_to);
         let mut open: Vec<usize> = (0..outcomes.len())
@@ -52,37 +57,41 @@ impl Counters {
             if open.is_empty() {
                 break;
             }
-            let (again, ordinals) = select(&entry, &open, entry.timestamp_ns() + round);
-            let landed = match self.propose_once(&way, term, again).await {
+            let (retry, ordinals) = select(&entry, &open, entry.timestamp_ns() + round);
+            let retried = match self.propose_once(&route, term, retry).await {
                 // The remainder of a group cannot follow its stream to another data group, so it stays refused.
-                Ok(landed) => landed
+                Ok(retried) => retried
                     .into_iter()
                     .map(|outcome| {
-                        if super::follow::is_moving(&outcome) {
+                        if super::redirect::is_moving(&outcome) {
                             Outcome::Refused(STALE)
                         } else {
                             outcome
                         }
                     })
                     .collect(),
-                Err(Failure::Unknown) => vec![Outcome::Refused(Error::OutcomeUnknown); ordinals.len()],
-                Err(Failure::NotLed | Failure::Refused(_)) => break,
+                Err(ProposalFailure::Unknown) => {
+                    vec![Outcome::Refused(Error::OutcomeUnknown); ordinals.len()]
+                }
+                Err(ProposalFailure::NotLeader | ProposalFailure::Refused(_)) => break,
             };
-            for (ordinal, outcome) in ordinals.into_iter().zip(landed) {
+            for (ordinal, outcome) in ordinals.into_iter().zip(retried) {
                 outcomes[ordinal] = outcome;
             }
         }
         Ok(outcomes)
     }
 
-    async fn propose_once(&self, way: &Way, term: u64, data: Bytes) -> Landing {
+    async fn propose_once(&self, route: &LeaderRoute, term: u64, data: Bytes) -> ProposalResult {
         let machine = Arc::clone(&self.machine);
-        let resolved = self.readers.ask(move || counter::resolve(&machine, &data)).await;
-        let resolved = resolved.map_err(Failure::Refused)?.map_err(Failure::Refused)?;
-        if way.has_peers() && way.term() != term {
-            return Err(Failure::NotLed);
+        let resolved = self.readers.run(move || counter::resolve(&machine, &data)).await;
+        let resolved = resolved
+            .map_err(ProposalFailure::Refused)?
+            .map_err(ProposalFailure::Refused)?;
+        if route.has_peers() && route.term() != term {
+            return Err(ProposalFailure::NotLeader);
         }
-        let mut outcomes = way.propose(resolved.entry).0.await?;
+        let mut outcomes = route.propose(resolved.entry).0.await?;
         for (ordinal, total) in resolved.totals {
             if let Some(&Outcome::Stored { seq }) = outcomes.get(ordinal) {
                 outcomes[ordinal] = Outcome::Counted { seq, total };
@@ -101,7 +110,7 @@ pub(super) fn timestamps(entry: &[u8]) -> u64 {
 fn select(entry: &EntryReader<'_>, open: &[usize], timestamp_ns: u64) -> (Bytes, Vec<usize>) {
     let (mut out, mut ordinals) = (EntryBuilder::new(timestamp_ns), Vec::new());
     for ordinal in 0..entry.count() {
-        if let Some((stream, group)) = entry.command(ordinal).and_then(Group::of) {
+        if let Some((stream, group)) = entry.command(ordinal).and_then(Group::from_command) {
             let up_to = |end: usize| open.partition_point(|at| *at <= end);
             let count = (up_to(ordinal + group.count as usize) - up_to(ordinal)) as u32;
             if count > 0 {

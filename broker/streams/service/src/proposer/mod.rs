@@ -6,32 +6,32 @@
 //! forwarded there in order; without a leader, they are held for a while. Publishes to a stream that moves to another group
 //! follow it there ([`buffered`]).
 
-mod answers;
-mod aside;
 mod batch;
+mod buffered;
 mod chunk;
 mod counting;
-mod delay;
-mod door;
-mod flying;
-mod follow;
-mod lead;
+mod in_flight;
+mod leader_tracker;
+mod linger;
 mod pipeline;
+mod proposal_queue;
+mod redirect;
+mod responses;
+mod route;
 mod run;
 #[cfg(test)]
 mod tests;
 mod tickets;
-mod way;
 
 pub use batch::{PublishBatch, Publishing, Sharing};
-pub(crate) use chunk::Answer;
+pub(crate) use chunk::ChunkResult;
 pub(crate) use counting::Counters;
-pub(crate) use door::Door;
 pub use pipeline::Pipeline;
-pub(crate) use way::{Leader, Way, refusal};
+pub(crate) use proposal_queue::ProposalQueue;
+pub(crate) use route::{Leader, LeaderRoute, refusal};
 
 /// Maximum size of a log entry, unless a single message is larger.
 const ENTRY_BYTES: usize = 64 << 10;
 
 /// Queued bytes that justify proposing another entry while one is in flight. Below this, the per-entry overhead dominates.
-const WORTH_BYTES: usize = 16 << 10;
+const MIN_PIPELINED_BYTES: usize = 16 << 10;

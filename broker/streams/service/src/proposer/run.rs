@@ -12,120 +12,125 @@ use mainstem_record::EntryBuilder;
 use tokio::sync::oneshot;
 
 use super::ENTRY_BYTES;
-use super::answers::Answers;
-use super::aside::Aside;
+use super::buffered::BufferedPublishes;
 use super::chunk::{Chunk, Waiters};
-use super::delay::Delay;
-use super::door::Door;
-use super::flying::Next;
-use super::follow::is_moving;
-use super::lead::Leads;
-use super::way::{self, Failure, Landing, Leader, Sent, Way};
+use super::in_flight::NextEntry;
+use super::leader_tracker::LeaderTracker;
+use super::linger::Linger;
+use super::proposal_queue::ProposalQueue;
+use super::redirect::is_moving;
+use super::responses::Responses;
+use super::route::{self, Leader, LeaderRoute, ProposalFailure, ProposalResult, SentCommands};
 use crate::clock::Clock;
 use crate::error::Error;
+use crate::events::StreamEvents;
 use crate::from_storage;
-use crate::outlet::Outlet;
 use crate::queue::Queue;
 
 /// Entries completed per poll before the task yields.
-const TURN: usize = 16;
+const MAX_COMPLETIONS_PER_POLL: usize = 16;
 
 /// Time that commands wait for a leader before they are refused. An election takes one to two seconds.
-const HOLD_NS: u64 = 5_000_000_000;
+const LEADER_WAIT_NS: u64 = 5_000_000_000;
 
-type Flight = Pin<Box<dyn Future<Output = Landed> + Send>>;
+type PendingProposal = Pin<Box<dyn Future<Output = CompletedProposal> + Send>>;
 
-struct Landed {
-    began_ns: u64,
+struct CompletedProposal {
+    started_ns: u64,
     waiters: Vec<Waiters>,
-    sent: Sent,
-    outcome: Landing,
+    sent: SentCommands,
+    outcome: ProposalResult,
 }
 
 /// The waiters and total size of the commands collected for one entry.
 #[derive(Default)]
-struct Gathered {
+struct EntryContents {
     waiters: Vec<Waiters>,
     bytes: usize,
 }
 
 /// Drains a proposal queue until it is closed and empty.
 pub(crate) struct Proposer {
-    pub(super) door: Arc<Door>,
+    pub(super) proposals: Arc<ProposalQueue>,
     /// The inner queue of `proposals`.
     pub(super) queue: Arc<Queue<Chunk>>,
-    pub(super) way: Arc<Way>,
-    outlet: Arc<dyn Outlet>,
+    pub(super) route: Arc<LeaderRoute>,
+    events: Arc<dyn StreamEvents>,
     clock: Arc<dyn Clock>,
     /// The group stores publishes on disk, so they are refused while it is full.
     on_disk: bool,
     /// The chunk being packed, and the index of its first command that is not yet in an entry.
-    pub(super) begun: Option<(Chunk, usize)>,
+    pub(super) current: Option<(Chunk, usize)>,
     /// Dequeued chunks, which are proposed before any that are still queued.
     pub(super) ready: VecDeque<Chunk>,
     /// Buffered publishes that wait for a stream move or a new leader.
-    pub(super) aside: Aside,
+    pub(super) buffered: BufferedPublishes,
     /// Total bytes in `ready` and `buffered`.
-    pub(super) aside_bytes: usize,
+    pub(super) buffered_bytes: usize,
     /// Fires when the buffered publishes must be checked again.
-    pub(super) aside_look: Option<Pin<Box<tokio::time::Sleep>>>,
-    flights: FuturesOrdered<Flight>,
-    leads: Leads,
-    delay: Delay,
+    pub(super) buffer_timer: Option<Pin<Box<tokio::time::Sleep>>>,
+    in_flight: FuturesOrdered<PendingProposal>,
+    leader_tracker: LeaderTracker,
+    delay: Linger,
     /// Running totals of the proposals started and completed.
-    pub(super) begun_flights: u64,
-    pub(super) landed_flights: u64,
+    pub(super) started_count: u64,
+    pub(super) completed_count: u64,
     /// Completes when the group has a leader, or after [`LEADER_WAIT_NS`].
-    held: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    leader_wait: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     last_timestamp_ns: u64,
     /// The number of the last proposal with counter increments.
-    counting_flight: u64,
+    counter_proposal: u64,
     /// Dropped to let that proposal start, once all earlier ones have completed.
-    counting_gate: Option<oneshot::Sender<()>>,
+    counter_gate: Option<oneshot::Sender<()>>,
 }
 
 impl Proposer {
-    pub(super) fn new(door: Arc<Door>, way: Arc<Way>, clock: Arc<dyn Clock>, on_disk: bool) -> Self {
+    pub(super) fn new(
+        proposals: Arc<ProposalQueue>,
+        route: Arc<LeaderRoute>,
+        clock: Arc<dyn Clock>,
+        on_disk: bool,
+    ) -> Self {
         Self {
-            queue: Arc::clone(&door.queue),
-            outlet: Arc::clone(&door.outlet),
-            door,
-            way,
-            delay: Delay::new(Arc::clone(&clock)),
+            queue: Arc::clone(&proposals.queue),
+            events: Arc::clone(&proposals.events),
+            proposals,
+            route,
+            delay: Linger::new(Arc::clone(&clock)),
             clock,
             on_disk,
-            begun: None,
+            current: None,
             ready: VecDeque::new(),
-            aside: Aside::default(),
-            aside_bytes: 0,
-            aside_look: None,
-            flights: FuturesOrdered::new(),
-            leads: Leads::default(),
-            begun_flights: 0,
-            landed_flights: 0,
-            held: None,
+            buffered: BufferedPublishes::default(),
+            buffered_bytes: 0,
+            buffer_timer: None,
+            in_flight: FuturesOrdered::new(),
+            leader_tracker: LeaderTracker::default(),
+            started_count: 0,
+            completed_count: 0,
+            leader_wait: None,
             last_timestamp_ns: 0,
-            counting_flight: 0,
-            counting_gate: None,
+            counter_proposal: 0,
+            counter_gate: None,
         }
     }
 
     /// Runs until the queue is closed and all its commands have completed.
     pub(crate) async fn run(mut self) {
         std::future::poll_fn(|cx| self.poll(cx)).await;
-        self.door.end();
+        self.proposals.end();
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut landed = 0;
+        let mut completed = 0;
         loop {
-            let mut moved = false;
-            while let Poll::Ready(Some(flight)) = Pin::new(&mut self.flights).poll_next(cx) {
-                self.land(flight);
-                moved = true;
-                landed += 1;
+            let mut progressed = false;
+            while let Poll::Ready(Some(pending)) = Pin::new(&mut self.in_flight).poll_next(cx) {
+                self.complete(pending);
+                progressed = true;
+                completed += 1;
             }
-            moved |= self.turn_aside(cx);
+            progressed |= self.poll_buffered(cx);
             let mut empty = false;
             while self.may_start(cx) {
                 match self.poll_chunk(cx) {
@@ -140,12 +145,12 @@ impl Proposer {
                     break;
                 };
                 self.start(leader);
-                moved = true;
+                progressed = true;
             }
-            if empty && self.flights.is_empty() && self.aside.is_empty() {
+            if empty && self.in_flight.is_empty() && self.buffered.is_empty() {
                 return Poll::Ready(());
             }
-            if !moved {
+            if !progressed {
                 self.queue.register(cx);
                 // Check again: a chunk enqueued before the waker was registered caused no wake-up.
                 if !self.may_start(cx) || self.poll_chunk(cx) != Poll::Ready(true) {
@@ -156,7 +161,7 @@ impl Proposer {
                     Poll::Pending => return Poll::Pending,
                 }
             }
-            if landed >= TURN {
+            if completed >= MAX_COMPLETIONS_PER_POLL {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -164,66 +169,70 @@ impl Proposer {
     }
 
     fn may_start(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.door.is_paused() {
+        if self.proposals.is_paused() {
             return false;
         }
-        if self.flights.is_empty() {
+        if self.in_flight.is_empty() {
             return self.delay.poll(cx, &self.queue).is_ready();
         }
-        if self.landed_flights < self.counting_flight {
+        if self.completed_count < self.counter_proposal {
             return false;
         }
-        let next = Next {
+        let next = NextEntry {
             waiting_bytes: self.queue.waiting_bytes(),
-            is_begun: self.begun.is_some() || !self.ready.is_empty(),
+            has_dequeued: self.current.is_some() || !self.ready.is_empty(),
         };
-        next.may_follow(self.flights.len(), self.way.has_peers())
+        next.may_propose(self.in_flight.len(), self.route.has_peers())
     }
 
     /// Ensures that there is a current chunk. Returns false if the queue is closed and empty.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
-        if self.begun.is_none() {
-            self.begun = self.ready.pop_front().map(|chunk| (chunk, 0));
+        if self.current.is_none() {
+            self.current = self.ready.pop_front().map(|chunk| (chunk, 0));
         }
-        if self.begun.is_some() {
+        if self.current.is_some() {
             return Poll::Ready(true);
         }
         self.queue.poll_pop(cx).map(|chunk| {
-            self.begun = chunk.map(|chunk| (chunk, 0));
-            self.begun.is_some()
+            self.current = chunk.map(|chunk| (chunk, 0));
+            self.current.is_some()
         })
     }
 
     /// Resolves the leader for the next entry, waiting up to [`LEADER_WAIT_NS`] if there is none.
     fn poll_leader(&mut self, cx: &mut Context<'_>) -> Poll<Leader> {
-        let leader = self.way.leader();
-        let may_be_held = self
-            .begun
+        let leader = self.route.leader();
+        let may_wait = self
+            .current
             .as_ref()
             .is_none_or(|(chunk, _)| chunk.may_be_forwarded());
-        if leader != Leader::Nobody || self.queue.is_closed() || !may_be_held {
-            self.held = None;
-            return self.poll_turn(leader);
+        if leader != Leader::Unknown || self.queue.is_closed() || !may_wait {
+            self.leader_wait = None;
+            return self.poll_may_send(leader);
         }
-        let held = self.held.get_or_insert_with(|| {
-            let way = Arc::clone(&self.way);
-            let end = self.clock.sleep_until(self.clock.steady_ns() + HOLD_NS);
+        let leader_wait = self.leader_wait.get_or_insert_with(|| {
+            let route = Arc::clone(&self.route);
+            let end = self.clock.sleep_until(self.clock.steady_ns() + LEADER_WAIT_NS);
             Box::pin(async move {
                 tokio::select! {
-                    () = way.wait_for_leader() => {}
+                    () = route.wait_for_leader() => {}
                     () = end => {}
                 }
             })
         });
-        std::task::ready!(held.as_mut().poll(cx));
-        self.held = None;
-        self.poll_turn(self.way.leader())
+        std::task::ready!(leader_wait.as_mut().poll(cx));
+        self.leader_wait = None;
+        self.poll_may_send(self.route.leader())
     }
 
     /// Returns `Pending` while the next entry must wait for those in flight.
-    fn poll_turn(&mut self, leader: Leader) -> Poll<Leader> {
-        let is_flying = !self.flights.is_empty();
-        match leader == Leader::Nobody || self.leads.turn_to((leader, self.way.term()), is_flying) {
+    fn poll_may_send(&mut self, leader: Leader) -> Poll<Leader> {
+        let has_in_flight = !self.in_flight.is_empty();
+        match leader == Leader::Unknown
+            || self
+                .leader_tracker
+                .may_send_to((leader, self.route.term()), has_in_flight)
+        {
             true => Poll::Ready(leader),
             false => Poll::Pending,
         }
@@ -232,14 +241,14 @@ impl Proposer {
     /// Proposes or forwards the queued commands, or refuses them if there is no leader.
     fn start(&mut self, leader: Leader) {
         match leader {
-            Leader::Here => self.propose(),
-            Leader::There(node) => self.forward(node),
-            Leader::Nobody => match self.begun.take() {
+            Leader::Local => self.propose(),
+            Leader::Remote(node) => self.forward(node),
+            Leader::Unknown => match self.current.take() {
                 // A chunk that only this node may propose is refused at once. Holding it could reorder it behind later commands
                 // sent to the new leader.
                 Some((chunk, _)) if !chunk.may_be_forwarded() => self.refuse(chunk, &Error::NotAvailable),
-                begun => {
-                    self.begun = begun;
+                current => {
+                    self.current = current;
                     self.refuse_all();
                 }
             },
@@ -250,13 +259,13 @@ impl Proposer {
     fn propose(&mut self) {
         // Timestamps must be unique: they determine which messages predate a consumer.
         self.last_timestamp_ns = self.clock.wall_ns().max(self.last_timestamp_ns + 1);
-        let begun_bytes = self.begun.as_ref().map_or(0, |(chunk, _)| chunk.bytes());
-        let expected_bytes = begun_bytes + self.queue.waiting_bytes();
-        let room = expected_bytes.min(ENTRY_BYTES + 4096);
-        let mut entry = EntryBuilder::with_capacity(self.last_timestamp_ns, room);
-        let full = self.way.is_full().filter(|_| self.on_disk);
-        let term = self.way.term();
-        let mut gathered = Gathered::default();
+        let current_bytes = self.current.as_ref().map_or(0, |(chunk, _)| chunk.bytes());
+        let expected_bytes = current_bytes + self.queue.waiting_bytes();
+        let capacity = expected_bytes.min(ENTRY_BYTES + 4096);
+        let mut entry = EntryBuilder::with_capacity(self.last_timestamp_ns, capacity);
+        let full = self.route.is_full().filter(|_| self.on_disk);
+        let term = self.route.term();
+        let mut contents = EntryContents::default();
         while let Some((chunk, from)) = self.next_chunk() {
             if !chunk.may_be_proposed_in(term) {
                 self.refuse(chunk, &Error::NotAvailable);
@@ -267,7 +276,7 @@ impl Proposer {
                 self.refuse(chunk, &from_storage(reason.clone()));
                 continue;
             }
-            let is_full = self.gather(&mut gathered, chunk, from, |chunk, count| {
+            let is_full = self.gather(&mut contents, chunk, from, |chunk, count| {
                 let (commands, ends) = chunk.range(from, count);
                 entry.push_all(commands, ends);
                 commands.len()
@@ -276,50 +285,50 @@ impl Proposer {
                 break;
             }
         }
-        if !gathered.waiters.is_empty() {
-            let (flight, sent) = match gathered.bytes {
-                0 => way::nothing(),
+        if !contents.waiters.is_empty() {
+            let (pending, sent) = match contents.bytes {
+                0 => route::empty_proposal(),
                 _ => self.propose_entry(entry.finish(), term),
             };
-            self.fly(gathered, flight, sent);
+            self.track(contents, pending, sent);
         }
     }
 
-    fn propose_entry(&mut self, entry: Bytes, term: u64) -> (way::Flight, Sent) {
-        let counters = self.way.counters.load_full();
+    fn propose_entry(&mut self, entry: Bytes, term: u64) -> (route::ProposalFuture, SentCommands) {
+        let counters = self.route.counters.load_full();
         let Some(counters) =
             counters.filter(|counters| !crate::counter::streams_in(&counters.machine, &entry).is_empty())
         else {
-            return self.way.propose(entry);
+            return self.route.propose(entry);
         };
         let (gate, opened) = oneshot::channel();
-        self.counting_gate = (!self.flights.is_empty()).then_some(gate);
-        self.counting_flight = self.begun_flights + 1;
+        self.counter_gate = (!self.in_flight.is_empty()).then_some(gate);
+        self.counter_proposal = self.started_count + 1;
         self.last_timestamp_ns += super::counting::timestamps(&entry);
-        let proposal = counters.propose(Arc::clone(&self.way), term, entry.clone());
-        let flight = async move {
+        let proposal = counters.propose(Arc::clone(&self.route), term, entry.clone());
+        let pending = async move {
             let _ = opened.await;
             proposal.await
         };
-        (Box::pin(flight), Sent::Entry(entry))
+        (Box::pin(pending), SentCommands::Entry(entry))
     }
 
     /// Forwards queued commands to the leader. One request never mixes client publishes with other commands.
     fn forward(&mut self, node: u64) {
         let (mut commands, mut ends) = (Vec::new(), Vec::new());
-        let (mut gathered, mut published) = (Gathered::default(), false);
+        let (mut contents, mut published) = (EntryContents::default(), false);
         while let Some((chunk, from)) = self.next_chunk() {
             if !chunk.may_be_forwarded() {
                 self.refuse(chunk, &Error::NotAvailable);
                 continue;
             }
-            if gathered.waiters.is_empty() {
+            if contents.waiters.is_empty() {
                 published = chunk.is_published();
             } else if published != chunk.is_published() {
-                self.begun = Some((chunk, from));
+                self.current = Some((chunk, from));
                 break;
             }
-            let is_full = self.gather(&mut gathered, chunk, from, |chunk, count| {
+            let is_full = self.gather(&mut contents, chunk, from, |chunk, count| {
                 let (more, more_ends) = chunk.range(from, count);
                 let start = commands.len() as u32;
                 commands.extend_from_slice(more);
@@ -330,12 +339,12 @@ impl Proposer {
                 break;
             }
         }
-        if !gathered.waiters.is_empty() {
-            let (flight, sent) = match gathered.bytes {
-                0 => way::nothing(),
-                _ => self.way.forward(node, published, commands, ends),
+        if !contents.waiters.is_empty() {
+            let (pending, sent) = match contents.bytes {
+                0 => route::empty_proposal(),
+                _ => self.route.forward(node, published, commands, ends),
             };
-            self.fly(gathered, flight, sent);
+            self.track(contents, pending, sent);
         }
     }
 
@@ -346,16 +355,16 @@ impl Proposer {
     }
 
     pub(super) fn refuse(&self, chunk: Chunk, error: &Error) {
-        let mut answers = Answers::new(&*self.outlet);
-        answers.refuse(chunk.into_waiters(), error);
-        answers.send();
+        let mut replies = Responses::new(&*self.events);
+        replies.refuse(chunk.into_waiters(), error);
+        replies.send();
     }
 
     /// Returns the next chunk and the index of its first unproposed command. Publishes to streams with buffered publishes are
     /// buffered too.
     fn next_chunk(&mut self) -> Option<(Chunk, usize)> {
         loop {
-            let (chunk, from) = self.begun.take().or_else(|| {
+            let (chunk, from) = self.current.take().or_else(|| {
                 let chunk = self.ready.pop_front().or_else(|| self.queue.pop())?;
                 Some((chunk, 0))
             })?;
@@ -363,10 +372,10 @@ impl Proposer {
                 self.refuse(chunk, &Error::NotAvailable);
                 continue;
             }
-            if self.aside.is_empty() || !chunk.has_any(|stream| self.aside.keeps(stream)) {
+            if self.buffered.is_empty() || !chunk.has_any(|stream| self.buffered.contains(stream)) {
                 return Some((chunk, from));
             }
-            self.keep_aside(chunk.without(from));
+            self.buffer_moving(chunk.skip_commands(from));
         }
     }
 
@@ -374,91 +383,93 @@ impl Proposer {
     /// returns their size.
     fn gather(
         &mut self,
-        gathered: &mut Gathered,
+        contents: &mut EntryContents,
         mut chunk: Chunk,
         from: usize,
         push: impl FnOnce(&Chunk, usize) -> usize,
     ) -> bool {
-        let room = ENTRY_BYTES.saturating_sub(gathered.bytes);
+        let capacity = ENTRY_BYTES.saturating_sub(contents.bytes);
         let rest = chunk.len() - from;
-        let count = match chunk.may_be_cut() {
-            true => chunk.fitting(from, room).min(rest),
+        let count = match chunk.may_be_split() {
+            true => chunk.count_fitting(from, capacity).min(rest),
             false => rest,
         };
-        gathered.bytes += push(&chunk, count);
-        gathered.waiters.push(chunk.take_waiters(count));
+        contents.bytes += push(&chunk, count);
+        contents.waiters.push(chunk.take_waiters(count));
         if count < rest {
-            self.begun = Some((chunk, from + count));
+            self.current = Some((chunk, from + count));
         }
-        gathered.bytes >= ENTRY_BYTES || self.begun.is_some()
+        contents.bytes >= ENTRY_BYTES || self.current.is_some()
     }
 
-    fn fly(&mut self, gathered: Gathered, flight: super::way::Flight, sent: Sent) {
-        self.begun_flights += 1;
-        let began_ns = self.clock.steady_ns();
-        self.flights.push_back(Box::pin(async move {
-            Landed {
-                began_ns,
-                waiters: gathered.waiters,
+    fn track(&mut self, contents: EntryContents, pending: super::route::ProposalFuture, sent: SentCommands) {
+        self.started_count += 1;
+        let started_ns = self.clock.steady_ns();
+        self.in_flight.push_back(Box::pin(async move {
+            CompletedProposal {
+                started_ns,
+                waiters: contents.waiters,
                 sent,
-                outcome: flight.await,
+                outcome: pending.await,
             }
         }));
     }
 
-    fn land(&mut self, flight: Landed) {
-        self.landed_flights += 1;
-        if self.flights.len() == 1 {
-            self.counting_gate = None;
+    fn complete(&mut self, completed: CompletedProposal) {
+        self.completed_count += 1;
+        if self.in_flight.len() == 1 {
+            self.counter_gate = None;
         }
-        let took_ns = self.clock.steady_ns().saturating_sub(flight.began_ns);
-        let is_mark = flight.waiters.iter().all(|waiters| waiters.len() == 0);
-        let (chunks, waiting) = (flight.waiters.len(), self.queue.len());
-        let outlet = Arc::clone(&self.outlet);
-        let mut published = Answers::new(&*outlet);
-        if !is_mark {
-            self.leads.landed(flight.outcome.is_ok());
+        let took_ns = self.clock.steady_ns().saturating_sub(completed.started_ns);
+        let is_barrier = completed.waiters.iter().all(|waiters| waiters.len() == 0);
+        let (chunks, waiting) = (completed.waiters.len(), self.queue.len());
+        let events = Arc::clone(&self.events);
+        let mut published = Responses::new(&*events);
+        if !is_barrier {
+            self.leader_tracker.on_completed(completed.outcome.is_ok());
         }
-        match flight.outcome {
+        match completed.outcome {
             Ok(outcomes) if outcomes.iter().any(is_moving) => {
                 let mut outcomes = outcomes.into_iter();
                 let mut first = 0;
-                for waiters in flight.waiters {
+                for waiters in completed.waiters {
                     let count = waiters.len();
-                    let of_waiters = outcomes.by_ref().take(count).collect();
-                    self.land_moving(&mut published, waiters, of_waiters, (&flight.sent, first));
+                    let own_outcomes = outcomes.by_ref().take(count).collect();
+                    self.on_moving(&mut published, waiters, own_outcomes, (&completed.sent, first));
                     first += count;
                 }
             }
             Ok(outcomes) => {
                 let mut outcomes = outcomes.into_iter();
-                for waiters in flight.waiters {
+                for waiters in completed.waiters {
                     let count = waiters.len();
-                    if count == 0 && !self.aside.is_empty() {
+                    if count == 0 && !self.buffered.is_empty() {
                         // A barrier cannot succeed while earlier publishes are still buffered.
                         published.refuse(waiters, &Error::NotAvailable);
                         continue;
                     }
-                    self.had_turn(&mut published, &waiters);
-                    published.answer(waiters, outcomes.by_ref().take(count));
+                    self.on_possibly_applied(&mut published, &waiters);
+                    published.complete(waiters, outcomes.by_ref().take(count));
                 }
             }
-            Err(Failure::Unknown) => {
-                for waiters in flight.waiters {
-                    self.had_turn(&mut published, &waiters);
-                    published.let_go(waiters);
+            Err(ProposalFailure::Unknown) => {
+                for waiters in completed.waiters {
+                    self.on_possibly_applied(&mut published, &waiters);
+                    published.abandon(waiters);
                 }
             }
-            Err(Failure::NotLed) => self.land_not_led(&mut published, flight.waiters, &flight.sent),
-            Err(Failure::Refused(error)) => {
-                for waiters in flight.waiters {
+            Err(ProposalFailure::NotLeader) => {
+                self.on_not_leader(&mut published, completed.waiters, &completed.sent)
+            }
+            Err(ProposalFailure::Refused(error)) => {
+                for waiters in completed.waiters {
                     published.refuse(waiters, &error);
                 }
             }
         }
         published.send();
-        if self.flights.is_empty() && self.begun.is_none() && self.ready.is_empty() && !is_mark {
-            self.delay.landed(chunks, took_ns, waiting, &self.queue);
+        if self.in_flight.is_empty() && self.current.is_none() && self.ready.is_empty() && !is_barrier {
+            self.delay.on_committed(chunks, took_ns, waiting, &self.queue);
         }
     }
 }

@@ -5,34 +5,39 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::answers::Answers;
 use super::chunk::{Chunk, Waiters};
-use super::door::Door;
+use super::proposal_queue::ProposalQueue;
+use super::responses::Responses;
 use super::tickets::{Publishers, Tickets};
 use crate::command::{Outcome, StreamId};
 use crate::error::Error;
+use crate::events::{Advisory, Delivery, DeliveryCapacity, FrontId, Published, Status, StreamEvents, Target};
 use crate::handle::ConsumerRef;
 use crate::options::Options;
-use crate::outlet::{Advisory, Delivery, FrontId, Outlet, Published, Room, Status, Target};
 use crate::registry::Registry;
-use crate::types::Said;
+use crate::types::ConsumerInput;
 
 /// A frontend, a ticket and the result of its publish.
-type Told = (FrontId, String, Result<u64, Error>);
+type Reported = (FrontId, String, Result<u64, Error>);
 
 /// Records the results reported to frontends, one vector per callback.
 #[derive(Default)]
-struct Ear(Mutex<Vec<Vec<Told>>>);
+struct EventRecorder(Mutex<Vec<Vec<Reported>>>);
 
-impl Ear {
-    fn take(&self) -> Vec<Vec<Told>> {
+impl EventRecorder {
+    fn take(&self) -> Vec<Vec<Reported>> {
         std::mem::take(&mut self.0.lock())
     }
 }
 
-impl Outlet for Ear {
-    fn deliver(&self, _to: &Target, _consumer: &ConsumerRef, _deliveries: &[Delivery<'_>]) -> Room {
-        Room::More
+impl StreamEvents for EventRecorder {
+    fn deliver(
+        &self,
+        _to: &Target,
+        _consumer: &ConsumerRef,
+        _deliveries: &[Delivery<'_>],
+    ) -> DeliveryCapacity {
+        DeliveryCapacity::Available
     }
 
     fn status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
@@ -46,16 +51,16 @@ impl Outlet for Ear {
     }
 
     fn published(&self, front: FrontId, _account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
-        let told = outcomes.map(|published| {
+        let reported = outcomes.map(|published| {
             let ticket = String::from_utf8_lossy(published.ticket).into_owned();
             (front, ticket, published.result.map(|stored| stored.seq))
         });
-        self.0.lock().push(told.collect());
+        self.0.lock().push(reported.collect());
     }
 
     fn confirmed(&self, _account: &str, _reply: Bytes) {}
 
-    fn pass_on(&self, _consumer: &ConsumerRef, _said: Said) {}
+    fn forward_to_leader(&self, _consumer: &ConsumerRef, _message: ConsumerInput) {}
 
     fn advisory(&self, _account: &str, _advisory: Advisory) {}
 }
@@ -69,10 +74,10 @@ fn publishers(front: FrontId, account: &Arc<str>, all: &[&str]) -> Publishers {
 }
 
 #[test]
-fn answers_are_collected_as_long_as_front_and_account_are_the_same() {
-    let ear = Ear::default();
+fn replies_are_batched_per_frontend_and_account() {
+    let recorder = EventRecorder::default();
     let (one, two) = (Arc::from("one"), Arc::from("two"));
-    let mut answers = Answers::new(&ear);
+    let mut replies = Responses::new(&recorder);
     let all = [
         (FrontId::NATS, &one, "a"),
         (FrontId::NATS, &one, "b"),
@@ -81,42 +86,42 @@ fn answers_are_collected_as_long_as_front_and_account_are_the_same() {
     ];
     for (seq, (front, account, ticket)) in (1..).zip(all) {
         let waiters = Waiters::Publishers(publishers(front, account, &[ticket]));
-        answers.answer(waiters, [Outcome::Stored { seq }].into_iter());
+        replies.complete(waiters, [Outcome::Stored { seq }].into_iter());
     }
-    answers.send();
-    let told = |front, ticket: &str, seq| (front, ticket.to_owned(), Ok(seq));
+    replies.send();
+    let reported = |front, ticket: &str, seq| (front, ticket.to_owned(), Ok(seq));
     assert_eq!(
-        ear.take(),
+        recorder.take(),
         [
-            vec![told(FrontId::NATS, "a", 1), told(FrontId::NATS, "b", 2)],
-            vec![told(FrontId::MQTT, "c", 3)],
-            vec![told(FrontId::MQTT, "d", 4)],
+            vec![reported(FrontId::NATS, "a", 1), reported(FrontId::NATS, "b", 2)],
+            vec![reported(FrontId::MQTT, "c", 3)],
+            vec![reported(FrontId::MQTT, "d", 4)],
         ]
     );
 }
 
 #[test]
-fn what_nobody_knows_is_said_to_those_who_can_not_stop_waiting() {
-    let ear = Ear::default();
+fn unknown_outcomes_are_reported_to_mqtt_but_not_nats() {
+    let recorder = EventRecorder::default();
     let account = Arc::from("one");
     for front in [FrontId::NATS, FrontId::MQTT] {
-        let mut answers = Answers::new(&ear);
-        answers.let_go(Waiters::Publishers(publishers(front, &account, &["a", "", "b"])));
+        let mut replies = Responses::new(&recorder);
+        replies.abandon(Waiters::Publishers(publishers(front, &account, &["a", "", "b"])));
         // Only the first publish has an outcome.
         let some = Waiters::Publishers(publishers(front, &account, &["c", "d"]));
-        answers.answer(some, [Outcome::Stored { seq: 1 }].into_iter());
-        answers.send();
+        replies.complete(some, [Outcome::Stored { seq: 1 }].into_iter());
+        replies.send();
     }
-    let told = |front, ticket: &str, result| (front, ticket.to_owned(), result);
-    let unknown = |ticket| told(FrontId::MQTT, ticket, Err(Error::OutcomeUnknown));
+    let reported = |front, ticket: &str, result| (front, ticket.to_owned(), result);
+    let unknown = |ticket| reported(FrontId::MQTT, ticket, Err(Error::OutcomeUnknown));
     assert_eq!(
-        ear.take(),
+        recorder.take(),
         [
-            vec![told(FrontId::NATS, "c", Ok(1))],
+            vec![reported(FrontId::NATS, "c", Ok(1))],
             vec![
                 unknown("a"),
                 unknown("b"),
-                told(FrontId::MQTT, "c", Ok(1)),
+                reported(FrontId::MQTT, "c", Ok(1)),
                 unknown("d"),
             ],
         ]
@@ -124,13 +129,13 @@ fn what_nobody_knows_is_said_to_those_who_can_not_stop_waiting() {
 }
 
 #[test]
-fn what_comes_in_too_late_is_refused() {
-    let ear = Arc::new(Ear::default());
+fn chunks_enqueued_after_close_are_refused() {
+    let recorder = Arc::new(EventRecorder::default());
     let registry = Arc::new(Registry::new(&Options::default()));
-    let door = Door::new(Arc::clone(&ear) as Arc<dyn Outlet>, &registry);
+    let proposals = ProposalQueue::new(Arc::clone(&recorder) as Arc<dyn StreamEvents>, &registry);
     let account = Arc::from("one");
     let chunk =
-        |ticket| Chunk::of_publishers(vec![0], vec![1], publishers(FrontId::MQTT, &account, &[ticket]));
+        |ticket| Chunk::from_publishers(vec![0], vec![1], publishers(FrontId::MQTT, &account, &[ticket]));
     let refused = |ticket: &str| {
         vec![(
             FrontId::MQTT,
@@ -139,12 +144,12 @@ fn what_comes_in_too_late_is_refused() {
         )]
     };
     // Simulates a sender that passed the closure check and then pushes, once before and once after the proposer exits.
-    door.close();
-    door.push(chunk("before"));
-    assert!(ear.take().is_empty());
-    door.end();
-    assert_eq!(ear.take(), [refused("before")]);
-    door.push(chunk("after"));
-    door.refuse_late();
-    assert_eq!(ear.take(), [refused("after")]);
+    proposals.close();
+    proposals.push(chunk("before"));
+    assert!(recorder.take().is_empty());
+    proposals.end();
+    assert_eq!(recorder.take(), [refused("before")]);
+    proposals.push(chunk("after"));
+    proposals.refuse_if_ended();
+    assert_eq!(recorder.take(), [refused("after")]);
 }

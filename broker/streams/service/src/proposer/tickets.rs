@@ -5,22 +5,22 @@ use std::sync::Arc;
 
 use super::Pipeline;
 use crate::command::StreamId;
-use crate::outlet::FrontId;
+use crate::events::FrontId;
 
 /// The tickets of one batch of publishes from one frontend and account.
 pub(super) struct Tickets {
     front: FrontId,
     account: Arc<str>,
     /// Each stream name, followed by the tickets of the messages published to it.
-    words: Vec<u8>,
+    buffer: Vec<u8>,
     /// End offset of each message's ticket in `buffer`.
     ends: Vec<u32>,
-    parts: Vec<Part>,
+    parts: Vec<StreamSpan>,
     pub(super) pipeline: Option<Pipeline>,
 }
 
 /// Consecutive messages to one stream.
-struct Part {
+struct StreamSpan {
     stream: StreamId,
     /// Index of the first message.
     first: usize,
@@ -33,7 +33,7 @@ impl Tickets {
         Self {
             front,
             account,
-            words: Vec::new(),
+            buffer: Vec::new(),
             ends: Vec::new(),
             parts: Vec::new(),
             pipeline: None,
@@ -51,28 +51,28 @@ impl Tickets {
     /// Adds a message's ticket. An empty ticket requests no reply.
     pub(super) fn push(&mut self, (stream, name): (StreamId, &str), ticket: &[u8]) {
         if self.parts.last().is_none_or(|part| part.stream != stream) {
-            let start = self.words.len();
-            self.words.extend_from_slice(name.as_bytes());
-            self.parts.push(Part {
+            let start = self.buffer.len();
+            self.buffer.extend_from_slice(name.as_bytes());
+            self.parts.push(StreamSpan {
                 stream,
                 first: self.ends.len(),
-                name: start..self.words.len(),
+                name: start..self.buffer.len(),
             });
         }
-        self.words.extend_from_slice(ticket);
-        self.ends.push(self.words.len() as u32);
+        self.buffer.extend_from_slice(ticket);
+        self.ends.push(self.buffer.len() as u32);
     }
 
-    fn name(&self, part: &Part) -> &str {
-        std::str::from_utf8(&self.words[part.name.clone()]).unwrap_or_default()
+    fn name(&self, part: &StreamSpan) -> &str {
+        std::str::from_utf8(&self.buffer[part.name.clone()]).unwrap_or_default()
     }
 
-    fn ticket(&self, part: &Part, number: usize) -> &[u8] {
-        let start = match number == part.first {
+    fn ticket(&self, part: &StreamSpan, index: usize) -> &[u8] {
+        let start = match index == part.first {
             true => part.name.end,
-            false => self.ends[number - 1] as usize,
+            false => self.ends[index - 1] as usize,
         };
-        &self.words[start..self.ends[number] as usize]
+        &self.buffer[start..self.ends[index] as usize]
     }
 }
 
@@ -80,13 +80,13 @@ impl Tickets {
 #[derive(Clone)]
 pub(crate) struct Publishers {
     all: Arc<Tickets>,
-    numbers: Range<usize>,
+    indices: Range<usize>,
 }
 
 impl Publishers {
     pub(super) fn new(tickets: Tickets) -> Self {
         Self {
-            numbers: 0..tickets.ends.len(),
+            indices: 0..tickets.ends.len(),
             all: Arc::new(tickets),
         }
     }
@@ -104,17 +104,17 @@ impl Publishers {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.numbers.len()
+        self.indices.len()
     }
 
     /// Splits off the first `count` messages.
     pub(super) fn take(&mut self, count: usize) -> Self {
-        let middle = (self.numbers.start + count).min(self.numbers.end);
-        let first = self.numbers.start..middle;
-        self.numbers.start = middle;
+        let middle = (self.indices.start + count).min(self.indices.end);
+        let first = self.indices.start..middle;
+        self.indices.start = middle;
         Self {
             all: Arc::clone(&self.all),
-            numbers: first,
+            indices: first,
         }
     }
 
@@ -125,44 +125,44 @@ impl Publishers {
 
     /// Splits the range wherever `key`, evaluated for each stream, changes.
     pub(super) fn split<K: PartialEq>(&self, key: impl Fn(StreamId) -> K) -> Vec<(K, Self)> {
-        let mut apart: Vec<(K, Self)> = Vec::new();
-        for (part, numbers) in self.parts() {
+        let mut pieces_by_key: Vec<(K, Self)> = Vec::new();
+        for (part, indices) in self.parts() {
             let key = key(part.stream);
-            match apart.last_mut() {
-                Some((last, some)) if *last == key => some.numbers.end = numbers.end,
-                _ => apart.push((
+            match pieces_by_key.last_mut() {
+                Some((last, subset)) if *last == key => subset.indices.end = indices.end,
+                _ => pieces_by_key.push((
                     key,
                     Self {
                         all: Arc::clone(&self.all),
-                        numbers,
+                        indices,
                     },
                 )),
             }
         }
-        apart
+        pieces_by_key
     }
 
     /// Iterates over each message's stream name and ticket.
     pub(super) fn tickets(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        self.parts().flat_map(move |(part, numbers)| {
+        self.parts().flat_map(move |(part, indices)| {
             let name = self.all.name(part);
-            numbers.map(move |number| (name, self.all.ticket(part, number)))
+            indices.map(move |index| (name, self.all.ticket(part, index)))
         })
     }
 
-    fn parts(&self) -> impl Iterator<Item = (&Part, Range<usize>)> {
+    fn parts(&self) -> impl Iterator<Item = (&StreamSpan, Range<usize>)> {
         let parts = &self.all.parts;
-        let begun = parts.partition_point(|part| part.first <= self.numbers.start);
-        let parts = &parts[begun.saturating_sub(1)..];
+        let started = parts.partition_point(|part| part.first <= self.indices.start);
+        let parts = &parts[started.saturating_sub(1)..];
         let ends = parts.iter().skip(1).map(|next| next.first);
         parts
             .iter()
             .zip(ends.chain([self.all.ends.len()]))
             .map(|(part, end)| {
-                let numbers = part.first.max(self.numbers.start)..end.min(self.numbers.end);
-                (part, numbers)
+                let indices = part.first.max(self.indices.start)..end.min(self.indices.end);
+                (part, indices)
             })
-            .take_while(|(_, numbers)| !numbers.is_empty())
+            .take_while(|(_, indices)| !indices.is_empty())
     }
 }
 
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     /// Collects the stream name and ticket of each message.
-    fn told(publishers: &Publishers) -> Vec<(String, Vec<u8>)> {
+    fn collect_tickets(publishers: &Publishers) -> Vec<(String, Vec<u8>)> {
         let tickets = publishers.tickets();
         tickets
             .map(|(name, ticket)| (name.to_owned(), ticket.to_vec()))
@@ -196,17 +196,17 @@ mod tests {
                 .map(|(stream, ticket)| (format!("S{stream}"), ticket.clone().into_bytes()))
                 .collect();
             let mut rest = Publishers::new(tickets);
-            prop_assert_eq!(told(&rest), expected.clone());
+            prop_assert_eq!(collect_tickets(&rest), expected.clone());
             let mut pieces: Vec<_> = cuts.into_iter().map(|count| rest.take(count)).collect();
             pieces.push(rest);
             let mut found = Vec::new();
             for piece in pieces {
-                let apart = piece.split(|stream| stream.0 == wanted);
-                prop_assert!(apart.windows(2).all(|two| two[0].0 != two[1].0));
-                for (is_wanted, some) in apart {
-                    prop_assert!(some.len() > 0);
-                    prop_assert!(some.streams().all(|stream| (stream.0 == wanted) == is_wanted));
-                    found.extend(told(&some));
+                let pieces_by_key = piece.split(|stream| stream.0 == wanted);
+                prop_assert!(pieces_by_key.windows(2).all(|two| two[0].0 != two[1].0));
+                for (is_wanted, subset) in pieces_by_key {
+                    prop_assert!(subset.len() > 0);
+                    prop_assert!(subset.streams().all(|stream| (stream.0 == wanted) == is_wanted));
+                    found.extend(collect_tickets(&subset));
                 }
             }
             prop_assert_eq!(found, expected);

@@ -4,35 +4,35 @@ use bytes::Bytes;
 use mainstem_record::Origin;
 use tokio::sync::watch;
 
-use super::heights::Height;
-use super::messages::LOOKS;
+use super::messages::LOOKUP_ATTEMPTS;
+use super::watermarks::HighWatermark;
 use crate::error::Error;
-use crate::machine::{Span, View};
-use crate::replicas::lane::Read;
-use crate::unpack::{Found, find};
+use crate::machine::{RecordSpan, View};
+use crate::replica_manager::replica::ReadEntry;
+use crate::unpack::{EntryRecord, find};
 use crate::{Streams, from_storage};
 
 /// Maximum records per fetch.
-const MOST: usize = 1024;
+const MAX_RECORDS: usize = 1024;
 
 /// Maximum read-ahead: a small fraction of the log cache.
-const AHEAD_BYTES: u64 = 1 << 20;
+const MAX_READ_AHEAD_BYTES: u64 = 1 << 20;
 
 /// A record as stored. Its buffers are slices of the log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fetched {
+pub struct FetchedRecord {
     /// Start of the record's sequence range, which ends at `last_seq` inclusive.
     pub first_seq: u64,
     pub last_seq: u64,
     /// Time of storage, in nanoseconds since the Unix epoch.
     pub timestamp_ns: u64,
     /// The record's deleted sequences, ascending. Readers must skip them.
-    pub gone: Vec<u64>,
-    pub kept: Kept,
+    pub deleted: Vec<u64>,
+    pub content: RecordContent,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kept {
+pub enum RecordContent {
     Message {
         subject: Bytes,
         headers: Bytes,
@@ -48,7 +48,7 @@ pub enum Kept {
 
 /// A stream's sequence bounds and size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ends {
+pub struct StreamBounds {
     /// The lowest sequence from which a reader misses nothing. It is `last_seq + 1` if everything was removed.
     pub start_seq: u64,
     /// The last sequence before the first message of any open transaction.
@@ -59,7 +59,7 @@ pub struct Ends {
 }
 
 /// Waits for new messages in the local replica of a stream.
-pub struct Growth(watch::Receiver<Height>);
+pub struct GrowthWatch(watch::Receiver<HighWatermark>);
 
 impl Streams {
     /// Reads records from the local replica without a barrier, starting with the one that contains or follows `from`. Returns at
@@ -74,20 +74,20 @@ impl Streams {
         stream: &str,
         from: u64,
         bytes: u64,
-    ) -> Result<Vec<Fetched>, Error> {
-        let (placed, lane) = self.locate_whole(account, stream)?;
-        for _ in 0..LOOKS {
-            let look = |view: &mut View| {
-                view.records(placed.id, from, (MOST, bytes.max(1)))
+    ) -> Result<Vec<FetchedRecord>, Error> {
+        let (record, replica) = self.locate_complete(account, stream)?;
+        for _ in 0..LOOKUP_ATTEMPTS {
+            let query = |view: &mut View| {
+                view.records(record.id, from, (MAX_RECORDS, bytes.max(1)))
                     .map_err(from_storage)
             };
-            let spans: Vec<Span> = lane.look(look).await?;
+            let spans: Vec<RecordSpan> = replica.lookup(query).await?;
             if spans.is_empty() {
                 return Ok(Vec::new());
             }
             let indexes = spans.iter().map(|span| span.position.index).collect();
-            let entries = lane.many_entries(indexes).await?;
-            let found = fetched(spans, &entries)?;
+            let entries = replica.entries_parallel(indexes).await?;
+            let found = extract_records(spans, &entries)?;
             // Otherwise the records were removed between lookup and read, so look up again.
             if !found.is_empty() {
                 return Ok(found);
@@ -100,10 +100,12 @@ impl Streams {
     /// Loads the entries for such a [`fetch`](Streams::fetch) into the log cache. Does nothing during other disk reads, which
     /// would evict them.
     pub async fn read_ahead(&self, account: &str, stream: &str, from: u64, bytes: u64) {
-        let located = self.locate_whole(account, stream);
-        if located.is_ok_and(|(_, lane)| lane.readers.are_idle()) {
+        let located = self.locate_complete(account, stream);
+        if located.is_ok_and(|(_, replica)| replica.readers.are_idle()) {
             // The actual fetch reports any error.
-            let _ = self.fetch(account, stream, from, bytes.min(AHEAD_BYTES)).await;
+            let _ = self
+                .fetch(account, stream, from, bytes.min(MAX_READ_AHEAD_BYTES))
+                .await;
         }
     }
 
@@ -122,11 +124,11 @@ impl Streams {
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).
-    pub fn ends(&self, account: &str, stream: &str) -> Result<Ends, Error> {
-        let (placed, lane) = self.locate_whole(account, stream)?;
-        let ends = |view: &mut View| {
-            let stream = view.stream(placed.id)?;
-            Some(Ends {
+    pub fn bounds(&self, account: &str, stream: &str) -> Result<StreamBounds, Error> {
+        let (record, replica) = self.locate_complete(account, stream)?;
+        let bounds = |view: &mut View| {
+            let stream = view.stream(record.id)?;
+            Some(StreamBounds {
                 start_seq: stream.start_seq(),
                 stable_seq: stream.stable_seq(),
                 last_seq: stream.last_seq,
@@ -134,7 +136,7 @@ impl Streams {
                 bytes: stream.bytes,
             })
         };
-        lane.machine.with(ends).ok_or(Error::NotAvailable)
+        replica.machine.with(bounds).ok_or(Error::NotAvailable)
     }
 
     /// Returns the first sequence stored at or after `at_ns`, or the next one to be assigned if there is none.
@@ -142,8 +144,9 @@ impl Streams {
     /// # Errors
     /// As [`fetch`](Streams::fetch).
     pub async fn seq_at(&self, account: &str, stream: &str, at_ns: u64) -> Result<u64, Error> {
-        let (placed, lane) = self.locate_whole(account, stream)?;
-        lane.look(|view| view.seq_at_time(placed.id, at_ns).map_err(from_storage))
+        let (record, replica) = self.locate_complete(account, stream)?;
+        replica
+            .lookup(|view| view.seq_at_time(record.id, at_ns).map_err(from_storage))
             .await
     }
 
@@ -151,21 +154,22 @@ impl Streams {
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).
-    pub fn growth(&self, account: &str, stream: &str) -> Result<Growth, Error> {
-        let (placed, lane) = self.locate_whole(account, stream)?;
-        lane.heights
-            .follow(placed.id)
-            .map(Growth)
+    pub fn watch_growth(&self, account: &str, stream: &str) -> Result<GrowthWatch, Error> {
+        let (record, replica) = self.locate_complete(account, stream)?;
+        replica
+            .watermarks
+            .watch(record.id)
+            .map(GrowthWatch)
             .ok_or(Error::NotAvailable)
     }
 }
 
-impl Growth {
+impl GrowthWatch {
     /// Waits until the stream reaches `seq`, is deleted, or leaves this replica. Cancel safe.
-    pub async fn reaches(&mut self, seq: u64) {
-        let is_due = |height: &Height| match height {
-            Height::At(last_seq) => *last_seq >= seq,
-            Height::Ended => true,
+    pub async fn wait_for_seq(&mut self, seq: u64) {
+        let is_due = |watermark: &HighWatermark| match watermark {
+            HighWatermark::At(last_seq) => *last_seq >= seq,
+            HighWatermark::Ended => true,
         };
         // An error means that the replica is gone.
         let _ = self.0.wait_for(is_due).await;
@@ -173,7 +177,7 @@ impl Growth {
 }
 
 /// Extracts the records from `entries`, stopping at the first whose entry was not read.
-fn fetched(spans: Vec<Span>, entries: &[Read]) -> Result<Vec<Fetched>, Error> {
+fn extract_records(spans: Vec<RecordSpan>, entries: &[ReadEntry]) -> Result<Vec<FetchedRecord>, Error> {
     let mut entries = entries.iter().peekable();
     let mut all = Vec::with_capacity(spans.len());
     for span in spans {
@@ -183,25 +187,25 @@ fn fetched(spans: Vec<Span>, entries: &[Read]) -> Result<Vec<Fetched>, Error> {
         {}
         let Some((_, entry)) = entries.peek() else { break };
         let Some(entry) = entry else { continue };
-        let kept = match find(entry, span.position.ordinal as usize).map_err(from_storage)? {
-            Found::Message(native) => Kept::Message {
+        let content = match find(entry, span.position.ordinal as usize).map_err(from_storage)? {
+            EntryRecord::Message(native) => RecordContent::Message {
                 subject: entry.slice_ref(native.subject),
                 headers: entry.slice_ref(native.headers),
                 payload: entry.slice_ref(native.payload),
             },
-            Found::Batch(batch) => Kept::Batch {
+            EntryRecord::Batch(batch) => RecordContent::Batch {
                 origin: batch.origin,
                 subject: entry.slice_ref(batch.subject),
                 data: entry.slice_ref(batch.data),
             },
-            Found::Nothing => continue,
+            EntryRecord::Omitted => continue,
         };
-        all.push(Fetched {
+        all.push(FetchedRecord {
             first_seq: span.first_seq,
             last_seq: span.last_seq,
             timestamp_ns: span.position.timestamp_ns,
-            gone: span.gone,
-            kept,
+            deleted: span.deleted,
+            content,
         });
     }
     Ok(all)

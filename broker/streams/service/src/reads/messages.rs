@@ -6,20 +6,20 @@ use crate::command::StreamId;
 use crate::error::Error;
 use crate::machine::{Position, StreamState, View};
 use crate::matching::Filters;
-use crate::meta::Placed;
-use crate::replicas::lane::{Lane, Loaded};
+use crate::meta::StreamRecord;
+use crate::replica_manager::replica::{Loaded, Replica};
 use crate::types::{GetBatch, GetMessage, StoredMessage};
 use crate::{Streams, from_storage};
 
 /// A piece of a batch ends at this many messages, or once it has this many accounted bytes.
-const PIECE: usize = 256;
+const PIECE_MESSAGES: usize = 256;
 const PIECE_BYTES: usize = 512 << 10;
 
 /// Subjects scanned before yielding, which takes about a millisecond.
-const SUBJECTS_A_LOOK: usize = 2048;
+const SUBJECTS_PER_STEP: usize = 2048;
 
 /// Lookup attempts for a message that is removed between lookup and read.
-pub(crate) const LOOKS: usize = 3;
+pub(crate) const LOOKUP_ATTEMPTS: usize = 3;
 
 impl Streams {
     #[crate::boxed]
@@ -29,32 +29,32 @@ impl Streams {
         stream: &str,
         get: GetMessage,
     ) -> Result<StoredMessage, Error> {
-        let (placed, lane) = self.caught_up(account, stream).await?;
-        read_message(&placed, &lane, &get).await
+        let (record, replica) = self.caught_up(account, stream).await?;
+        read_message(&record, &replica, &get).await
     }
 
     /// Reads a message from the local replica without a barrier. Call [`catch_up`](Streams::catch_up) first.
-    pub async fn get_message_here(
+    pub async fn get_message_local(
         &self,
         account: &str,
         stream: &str,
         get: &GetMessage,
     ) -> Result<StoredMessage, Error> {
-        let (placed, lane) = self.locate_whole(account, stream)?;
-        read_message(&placed, &lane, get).await
+        let (record, replica) = self.locate_complete(account, stream)?;
+        read_message(&record, &replica, get).await
     }
 
     /// Like [`locate`](Self::locate), but fails unless the local replica has the complete stream, which it may lack during a
     /// move.
-    pub(crate) fn locate_whole(
+    pub(crate) fn locate_complete(
         &self,
         account: &str,
         stream: &str,
-    ) -> Result<(Arc<Placed>, Arc<Lane>), Error> {
-        let (placed, lane) = self.locate(account, stream)?;
-        let is_whole = |view: &mut View| view.stream(placed.id).is_some_and(StreamState::is_whole);
-        match self.peers.is_none() || lane.machine.with(is_whole) {
-            true => Ok((placed, lane)),
+    ) -> Result<(Arc<StreamRecord>, Arc<Replica>), Error> {
+        let (record, replica) = self.locate(account, stream)?;
+        let is_complete = |view: &mut View| view.stream(record.id).is_some_and(StreamState::is_complete);
+        match self.peers.is_none() || replica.machine.with(is_complete) {
+            true => Ok((record, replica)),
             false => Err(Error::NotAvailable),
         }
     }
@@ -62,21 +62,25 @@ impl Streams {
     /// Starts a batch get, whose messages are read on demand.
     #[crate::boxed]
     pub async fn get_batch(&self, account: &str, stream: &str, get: &GetBatch) -> Result<Batch, Error> {
-        let (placed, lane) = self.locate_whole(account, stream)?;
-        let begin = |view: &mut View| Batch::begin(Arc::clone(&lane), view, placed.id, get);
-        let mut batch = lane.look(begin).await?;
-        if batch.takes_steps(get) && batch.up_to_seq > 0 {
-            batch.find_last_of_all(get.seq).await?;
+        let (record, replica) = self.locate_complete(account, stream)?;
+        let begin = |view: &mut View| Batch::begin(Arc::clone(&replica), view, record.id, get);
+        let mut batch = replica.lookup(begin).await?;
+        if batch.needs_incremental_scan(get) && batch.up_to_seq > 0 {
+            batch.find_last_incrementally(get.seq).await?;
         }
         Ok(batch)
     }
 }
 
-async fn read_message(placed: &Placed, lane: &Lane, get: &GetMessage) -> Result<StoredMessage, Error> {
-    for _ in 0..LOOKS {
-        let found = lane.look(|view| find(view, placed.id, get)).await?;
+async fn read_message(
+    record: &StreamRecord,
+    replica: &Replica,
+    get: &GetMessage,
+) -> Result<StoredMessage, Error> {
+    for _ in 0..LOOKUP_ATTEMPTS {
+        let found = replica.lookup(|view| find(view, record.id, get)).await?;
         let Some(position) = found else { break };
-        if let Some(message) = lane.load_one(&position).await? {
+        if let Some(message) = replica.load_one(&position).await? {
             return Ok(message);
         }
     }
@@ -109,7 +113,7 @@ fn filters<'a>(subjects: impl Iterator<Item = &'a str>) -> Filters {
 /// A batch get in progress. The stream can change between pieces: messages removed meanwhile are skipped, and new ones are not
 /// included.
 pub struct Batch {
-    lane: Arc<Lane>,
+    replica: Arc<Replica>,
     stream: StreamId,
     filters: Filters,
     /// Positions that were looked up but not read yet.
@@ -142,10 +146,15 @@ pub struct BatchEnd {
 }
 
 impl Batch {
-    fn begin(lane: Arc<Lane>, view: &mut View, stream: StreamId, get: &GetBatch) -> Result<Self, Error> {
+    fn begin(
+        replica: Arc<Replica>,
+        view: &mut View,
+        stream: StreamId,
+        get: &GetBatch,
+    ) -> Result<Self, Error> {
         let last_seq = view.stream(stream).ok_or(Error::StreamNotFound)?.stable_seq();
         let mut batch = Self {
-            lane,
+            replica,
             stream,
             filters: filters(get.subjects.iter().map(|subject| &**subject)),
             known: Vec::new().into_iter(),
@@ -194,11 +203,11 @@ impl Batch {
             }
             (seq, _) => seq.min(self.end),
         };
-        if self.takes_steps(get) || self.up_to_seq == 0 {
+        if self.needs_incremental_scan(get) || self.up_to_seq == 0 {
             return Ok(());
         }
         let mut last = view
-            .last_of_few_subjects(self.stream, &self.filters, self.up_to_seq, max_subjects)
+            .last_per_subject_limited(self.stream, &self.filters, self.up_to_seq, max_subjects)
             .map_err(from_storage)?
             .ok_or(Error::TooManySubjects)?;
         last.retain(|position| position.seq >= get.seq);
@@ -208,26 +217,26 @@ impl Batch {
     }
 
     /// Whether the request is for the last messages of an unbounded number of subjects. One scan for them would block the group.
-    fn takes_steps(&self, get: &GetBatch) -> bool {
+    fn needs_incremental_scan(&self, get: &GetBatch) -> bool {
         get.multi_last && get.max_subjects == 0 && !self.filters.are_literal()
     }
 
     /// Finds the last message of every matching subject, yielding between steps.
-    async fn find_last_of_all(&mut self, from_seq: u64) -> Result<(), Error> {
+    async fn find_last_incrementally(&mut self, from_seq: u64) -> Result<(), Error> {
         let (stream, up_to, filters) = (self.stream, self.up_to_seq, &self.filters);
         let (mut all, mut next) = (Vec::new(), None);
         loop {
-            let look = |view: &mut View| {
-                let place = (next.as_deref(), SUBJECTS_A_LOOK);
-                view.last_of_some_subjects(stream, filters, up_to, place)
+            let query = |view: &mut View| {
+                let cursor = (next.as_deref(), SUBJECTS_PER_STEP);
+                view.last_per_subject_page(stream, filters, up_to, cursor)
                     .map_err(from_storage)
             };
-            let (some, then): (Vec<Position>, _) = self.lane.look(look).await?;
-            all.extend(some.into_iter().filter(|position| position.seq >= from_seq));
-            if then.is_none() {
+            let (found, resume_at): (Vec<Position>, _) = self.replica.lookup(query).await?;
+            all.extend(found.into_iter().filter(|position| position.seq >= from_seq));
+            if resume_at.is_none() {
                 break;
             }
-            next = then;
+            next = resume_at;
             tokio::task::yield_now().await;
         }
         all.sort_unstable();
@@ -248,23 +257,26 @@ impl Batch {
             }
             let mut rest = &piece[..];
             while !rest.is_empty() && self.bytes_left > 0 {
-                let loaded = self.lane.load(rest).await?;
+                let loaded = self.replica.load(rest).await?;
                 let (now, later) = rest.split_at(loaded.len());
                 for (position, message) in now.iter().zip(loaded) {
                     if self.bytes_left == 0 {
                         break;
                     }
-                    if matches!(message, Loaded::Gone) && !self.has_gap {
+                    if matches!(message, Loaded::Deleted) && !self.has_gap {
                         let (stream, seq) = (self.stream, position.seq);
                         let removed = self
-                            .lane
-                            .look(|view| view.not_there(stream, std::iter::once(seq)).map_err(from_storage))
+                            .replica
+                            .lookup(|view| {
+                                view.missing_seqs(stream, std::iter::once(seq))
+                                    .map_err(from_storage)
+                            })
                             .await?;
                         self.has_gap = removed.is_empty();
                     }
                     self.unread = position.seq + 1;
                     self.pending = self.pending.saturating_sub(1);
-                    messages.extend(message.found().map(|message| self.count(message)));
+                    messages.extend(message.found().map(|message| self.account_for(message)));
                 }
                 rest = later;
             }
@@ -273,7 +285,7 @@ impl Batch {
     }
 
     /// Counts a message against the batch's limits, and fills in its `pending` and `last_seq`.
-    fn count(&mut self, mut message: StoredMessage) -> StoredMessage {
+    fn account_for(&mut self, mut message: StoredMessage) -> StoredMessage {
         message.pending = self.pending;
         message.last_seq = self.last_seq;
         self.last_seq = message.seq;
@@ -294,15 +306,15 @@ impl Batch {
     /// Takes the next positions from `known`, skipping removed messages.
     async fn known_piece(&mut self) -> Result<Vec<Position>, Error> {
         loop {
-            let count = fitting(self.known.as_slice(), self.messages_left.min(PIECE));
+            let count = piece_len(self.known.as_slice(), self.messages_left.min(PIECE_MESSAGES));
             let mut piece: Vec<_> = self.known.by_ref().take(count).collect();
             let (stream, seqs) = (self.stream, || piece.iter().map(|position| position.seq));
-            let gone = self
-                .lane
-                .look(|view| view.not_there(stream, seqs()).map_err(from_storage))
+            let deleted = self
+                .replica
+                .lookup(|view| view.missing_seqs(stream, seqs()).map_err(from_storage))
                 .await?;
-            piece.retain(|position| gone.binary_search(&position.seq).is_err());
-            self.pending = self.pending.saturating_sub(gone.len() as u64);
+            piece.retain(|position| deleted.binary_search(&position.seq).is_err());
+            self.pending = self.pending.saturating_sub(deleted.len() as u64);
             if count == 0 || !piece.is_empty() {
                 return Ok(piece);
             }
@@ -310,18 +322,18 @@ impl Batch {
     }
 
     async fn next_piece(&mut self) -> Result<Vec<Position>, Error> {
-        let most = self.messages_left.min(PIECE);
+        let max = self.messages_left.min(PIECE_MESSAGES);
         let (stream, next, end) = (self.stream, self.next, self.end);
         let mut found: Vec<Position> = Vec::new();
-        self.lane
-            .look(|view| {
+        self.replica
+            .lookup(|view| {
                 found.clear();
-                view.next_matches(stream, &self.filters, next, most, &mut found)
+                view.next_matches(stream, &self.filters, next, max, &mut found)
                     .map_err(from_storage)
             })
             .await?;
-        let is_last = found.len() < most;
-        let count = fitting(&found, most).min(found.partition_point(|position| position.seq <= end));
+        let is_last = found.len() < max;
+        let count = piece_len(&found, max).min(found.partition_point(|position| position.seq <= end));
         self.next = match found.get(count) {
             Some(left_out) => left_out.seq,
             None if is_last => self.end + 1,
@@ -333,7 +345,7 @@ impl Batch {
 
     /// Whether some messages that matched at the start are still unread, or were removed before being read.
     #[must_use]
-    pub fn lacks_some(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         self.pending > 0
     }
 
@@ -348,7 +360,7 @@ impl Batch {
                 true => view.count_from(stream, &self.filters, from).map_err(from_storage),
                 false => Ok(pending),
             };
-            pending = self.lane.look(count).await?;
+            pending = self.replica.lookup(count).await?;
         }
         Ok(BatchEnd {
             pending,
@@ -359,14 +371,14 @@ impl Batch {
 }
 
 /// Returns how many of these messages fit in one piece.
-fn fitting(positions: &[Position], most: usize) -> usize {
+fn piece_len(positions: &[Position], max: usize) -> usize {
     let mut bytes = 0;
-    let is_room = |position: &&Position| {
-        let is_room = bytes < PIECE_BYTES;
+    let fits = |position: &&Position| {
+        let fits = bytes < PIECE_BYTES;
         bytes += position.size as usize;
-        is_room
+        fits
     };
-    positions.iter().take(most).take_while(is_room).count()
+    positions.iter().take(max).take_while(fits).count()
 }
 
 /// Converts a request's limit, in which 0 means unlimited.

@@ -1,8 +1,8 @@
 //! Reading stored messages without a consumer.
 
 pub(crate) mod fetch;
-pub(crate) mod heights;
 pub(crate) mod messages;
 pub(crate) mod peek;
 mod surplus;
 pub(crate) mod tail;
+pub(crate) mod watermarks;

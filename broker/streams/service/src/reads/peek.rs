@@ -1,16 +1,16 @@
 //! Reading the ready messages of a queue in delivery order, without delivering them.
 
-use crate::api::inquiries::ask;
+use crate::api::consumer_queries::query_engine;
 use crate::command::StreamId;
 use crate::error::Error;
 use crate::machine::{Position, View};
 use crate::matching::Filters;
-use crate::replicas::lane::Lane;
+use crate::replica_manager::replica::Replica;
 use crate::types::StoredMessage;
 use crate::{Streams, from_storage};
 
 /// Stored messages that one page examines.
-const CANDIDATES: usize = 256;
+const CANDIDATES_PER_PAGE: usize = 256;
 
 /// A position in delivery order. The default is the head of the queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,38 +39,42 @@ impl Streams {
         from: PeekCursor,
         limit: usize,
     ) -> Result<PeekPage, Error> {
-        let (placed, lane) = self.locate_arrived(account, stream).await?;
-        self.confirm(&lane).await?;
+        let (record, replica) = self.locate_arrived(account, stream).await?;
+        self.replica_barrier(&replica).await?;
         let (consumer, _) = self
-            .existing(&lane, placed.id, consumer)
+            .find_consumer(&replica, record.id, consumer)
             .ok_or(Error::ConsumerNotFound)?;
-        let urgent = self.outlet.urgent_subjects(&placed.config);
-        let Some((rank, candidates)) = candidates(&lane, placed.id, &urgent, from).await? else {
+        let priority_subjects = self.events.priority_subjects(&record.config);
+        let Some((rank, candidates)) = candidates(&replica, record.id, &priority_subjects, from).await?
+        else {
             return Ok(PeekPage::default());
         };
         let mut last_seq = candidates.last().map_or(0, |last| last.seq);
-        let key = (placed.id, consumer);
-        let ready = ask(&lane, move |engine| engine.ready_among(key, candidates)).await??;
+        let key = (record.id, consumer);
+        let ready = query_engine(&replica, move |engine| engine.ready_among(key, candidates)).await??;
         let positions: Vec<Position> = ready.iter().map(|(position, _)| *position).collect();
-        let loaded = lane.load(&positions).await?;
+        let loaded = replica.load(&positions).await?;
         if let Some(unread) = positions.get(loaded.len()) {
             last_seq = unread.seq - 1;
         }
 
-        let max_age_ns = self.outlet.queue_policy(&placed.config).max_age_ns;
+        let max_age_ns = self.events.queue_policy(&record.config).max_age_ns;
         let now_ns = self.clock.wall_ns();
         // An expired message is removed only when it reaches the head.
         let is_expired = |message: &StoredMessage| {
             let mut limits = self
-                .outlet
-                .life_ns(&message.headers)
+                .events
+                .message_ttl_ns(&message.headers)
                 .into_iter()
                 .chain(max_age_ns);
             limits.any(|life_ns| now_ns.saturating_sub(message.timestamp_ns) >= life_ns)
         };
         // The lowest priority has no filter, so it also matches the messages of higher ones.
         let is_repeated = |message: &StoredMessage| {
-            rank == urgent.len() && urgent.iter().any(|subject| subject.as_bytes() == message.subject)
+            rank == priority_subjects.len()
+                && priority_subjects
+                    .iter()
+                    .any(|subject| subject.as_bytes() == message.subject)
         };
         let messages: Vec<(StoredMessage, bool)> = loaded
             .into_iter()
@@ -92,25 +96,25 @@ impl Streams {
 
 /// Returns the next stored messages of the highest remaining priority that has any, with that priority's rank.
 async fn candidates(
-    lane: &Lane,
+    replica: &Replica,
     stream: StreamId,
-    urgent: &[Box<str>],
+    priority_subjects: &[Box<str>],
     from: PeekCursor,
 ) -> Result<Option<(usize, Vec<Position>)>, Error> {
-    for rank in from.rank..=urgent.len() {
-        let filters = urgent
+    for rank in from.rank..=priority_subjects.len() {
+        let filters = priority_subjects
             .get(rank)
             .map_or_else(Filters::all, |subject| Filters::new([&**subject]));
         let start = if rank == from.rank { from.seq.max(1) } else { 1 };
-        let look = |view: &mut View| {
+        let query = |view: &mut View| {
             let mut found = Vec::new();
             if start <= view.stable_seq(stream) {
-                view.next_matches(stream, &filters, start, CANDIDATES, &mut found)
+                view.next_matches(stream, &filters, start, CANDIDATES_PER_PAGE, &mut found)
                     .map_err(from_storage)?;
             }
             Ok(found)
         };
-        let found = lane.look(look).await?;
+        let found = replica.lookup(query).await?;
         if !found.is_empty() {
             return Ok(Some((rank, found)));
         }

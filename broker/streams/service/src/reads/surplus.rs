@@ -4,11 +4,11 @@ use crate::command::StreamId;
 use crate::error::Error;
 use crate::machine::{Position, View};
 use crate::matching::Filters;
-use crate::replicas::lane::Lane;
+use crate::replica_manager::replica::Replica;
 use crate::{Streams, from_storage};
 
 /// Messages looked up per step.
-const MOST: usize = 1024;
+const LOOKUP_BATCH: usize = 1024;
 
 impl Streams {
     /// Finds the newest matching messages from `from` on that total at most `max_bytes`. Returns the sequence at which they
@@ -24,16 +24,19 @@ impl Streams {
         from: u64,
         max_bytes: u64,
     ) -> Result<(u64, u64), Error> {
-        let ((placed, lane), ends) = (self.locate_whole(account, stream)?, self.ends(account, stream)?);
+        let ((record, replica), bounds) = (
+            self.locate_complete(account, stream)?,
+            self.bounds(account, stream)?,
+        );
         let (mut bytes, mut next, mut count) = (0, from, 0);
-        if ends.bytes <= max_bytes {
+        if bounds.bytes <= max_bytes {
             return Ok((next, count));
         }
         let add = |message: &Position| {
             bytes += u64::from(message.size);
-            message.seq < ends.last_seq
+            message.seq < bounds.last_seq
         };
-        walk(&lane, placed.id, filters, from, add).await?;
+        walk(&replica, record.id, filters, from, add).await?;
         let pass = |message: &Position| {
             if bytes > max_bytes {
                 (bytes, next, count) = (
@@ -44,28 +47,28 @@ impl Streams {
             }
             bytes > max_bytes
         };
-        walk(&lane, placed.id, filters, from, pass).await?;
+        walk(&replica, record.id, filters, from, pass).await?;
         Ok((next, count))
     }
 }
 
 async fn walk(
-    lane: &Lane,
+    replica: &Replica,
     stream: StreamId,
     filters: &Filters,
     mut from: u64,
-    mut goes_on: impl FnMut(&Position) -> bool,
+    mut visit: impl FnMut(&Position) -> bool,
 ) -> Result<(), Error> {
     loop {
-        let look = |view: &mut View| {
+        let query = |view: &mut View| {
             let mut found = Vec::new();
-            view.next_matches(stream, filters, from, MOST, &mut found)
+            view.next_matches(stream, filters, from, LOOKUP_BATCH, &mut found)
                 .map_err(from_storage)?;
             Ok(found)
         };
-        let found = lane.look(look).await?;
+        let found = replica.lookup(query).await?;
         match found.last() {
-            Some(last) if found.iter().all(&mut goes_on) => from = last.seq + 1,
+            Some(last) if found.iter().all(&mut visit) => from = last.seq + 1,
             _ => return Ok(()),
         }
         tokio::task::yield_now().await;

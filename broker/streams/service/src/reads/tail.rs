@@ -4,19 +4,19 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::watch;
 
-use super::heights::Height;
-use super::messages::LOOKS;
+use super::messages::LOOKUP_ATTEMPTS;
+use super::watermarks::HighWatermark;
 use crate::command::StreamId;
 use crate::error::Error;
 use crate::machine::{Position, View};
 use crate::matching::Filters;
 use crate::meta::MetaMachine;
-use crate::replicas::lane::{Lane, Loaded};
+use crate::replica_manager::replica::{Loaded, Replica};
 use crate::types::StoredMessage;
 use crate::{Streams, from_storage};
 
 /// Maximum messages per lookup: about one full entry's worth.
-const MOST: usize = 1024;
+const LOOKUP_BATCH: usize = 1024;
 
 /// A cursor that reads a stream and waits for new messages. Any number can follow the same stream independently.
 ///
@@ -25,10 +25,10 @@ const MOST: usize = 1024;
 /// [`catch_up`](Streams::catch_up) first.
 pub struct Tail {
     /// Weak, so that a forgotten tail does not keep a retired replica or its store open.
-    lane: Weak<Lane>,
+    replica: Weak<Replica>,
     meta: Weak<MetaMachine>,
     stream: StreamId,
-    height: watch::Receiver<Height>,
+    watermark: watch::Receiver<HighWatermark>,
     filters: Arc<Filters>,
     next_seq: u64,
     /// The stream's last sequence at the last lookup. An open transaction ends only with a later sequence.
@@ -41,13 +41,13 @@ impl Streams {
     /// # Errors
     /// [`Error::StreamNotFound`], or [`Error::NotAvailable`] if this node has no complete replica.
     pub fn tail(&self, account: &str, stream: &str, seq: u64) -> Result<Tail, Error> {
-        let (placed, lane) = self.locate_whole(account, stream)?;
-        let height = lane.heights.follow(placed.id).ok_or(Error::NotAvailable)?;
+        let (record, replica) = self.locate_complete(account, stream)?;
+        let watermark = replica.watermarks.watch(record.id).ok_or(Error::NotAvailable)?;
         Ok(Tail {
-            lane: Arc::downgrade(&lane),
+            replica: Arc::downgrade(&replica),
             meta: Arc::downgrade(&self.meta),
-            stream: placed.id,
-            height,
+            stream: record.id,
+            watermark,
             filters: Arc::default(),
             next_seq: seq.max(1),
             seen_seq: 0,
@@ -64,22 +64,22 @@ impl Tail {
 
     /// Whether a message can be read now.
     pub async fn has_next(&mut self) -> Result<bool, Error> {
-        let lane = self.lane()?;
-        Ok(!self.find(&lane, 1).await?.is_empty())
+        let replica = self.replica()?;
+        Ok(!self.find(&replica, 1).await?.is_empty())
     }
 
     /// Waits for a message without loading it. Cancel safe.
     #[crate::boxed]
     pub async fn readable(&mut self) -> Result<(), Error> {
         while !self.has_next().await? {
-            self.grown().await?;
+            self.wait_for_growth().await?;
         }
         Ok(())
     }
 
     /// Like [`next`](Tail::next), but returns no messages instead of waiting.
-    pub async fn try_next(&mut self, most: usize) -> Result<Vec<StoredMessage>, Error> {
-        self.next_or_past(most, 0).await
+    pub async fn try_next(&mut self, limit: usize) -> Result<Vec<StoredMessage>, Error> {
+        self.next_or_past(limit, 0).await
     }
 
     /// Waits for the next messages, and returns between one and `limit` of them, up to about 512 KiB. Removed messages are
@@ -90,33 +90,33 @@ impl Tail {
     ///   [`position`](Tail::position).
     /// - [`Error::StreamNotFound`]: the stream was deleted.
     /// - [`Error::TooManyRequests`]: too many disk reads are queued. The call can be retried.
-    pub async fn next(&mut self, most: usize) -> Result<Vec<StoredMessage>, Error> {
-        self.next_or_past(most, u64::MAX).await
+    pub async fn next(&mut self, limit: usize) -> Result<Vec<StoredMessage>, Error> {
+        self.next_or_past(limit, u64::MAX).await
     }
 
     /// Like [`next`](Tail::next), but returns no messages instead of waiting if the position is past `seq`.
     #[crate::boxed]
-    pub(crate) async fn next_or_past(&mut self, most: usize, seq: u64) -> Result<Vec<StoredMessage>, Error> {
+    pub(crate) async fn next_or_past(&mut self, limit: usize, seq: u64) -> Result<Vec<StoredMessage>, Error> {
         let mut tries = 0;
         loop {
-            let lane = self.lane()?;
-            let found = self.find(&lane, most.clamp(1, MOST)).await?;
+            let replica = self.replica()?;
+            let found = self.find(&replica, limit.clamp(1, LOOKUP_BATCH)).await?;
             if found.is_empty() {
                 if self.next_seq > seq {
                     return Ok(Vec::new());
                 }
                 // Do not keep the replica alive while waiting.
-                drop(lane);
-                self.grown().await?;
+                drop(replica);
+                self.wait_for_growth().await?;
                 continue;
             }
-            let loaded = lane.load(&found).await?;
+            let loaded = replica.load(&found).await?;
             let (before, mut messages) = (self.next_seq, Vec::with_capacity(loaded.len()));
             for (position, loaded) in found.iter().zip(loaded) {
                 match loaded {
                     Loaded::Message(message) => messages.push(message),
                     Loaded::Unreadable => {}
-                    Loaded::Gone => break,
+                    Loaded::Deleted => break,
                 }
                 self.next_seq = position.seq + 1;
             }
@@ -128,7 +128,7 @@ impl Tail {
             }
             // Either the message was removed since the lookup, which the next one will see, or a snapshot is replacing the log.
             tries += 1;
-            if tries == LOOKS {
+            if tries == LOOKUP_ATTEMPTS {
                 return Err(Error::NotAvailable);
             }
         }
@@ -141,35 +141,35 @@ impl Tail {
 
     /// Returns the replica's last applied sequence, or the last one read if the replica is gone.
     pub fn last_seq(&self) -> u64 {
-        let last_seq = |lane: Arc<Lane>| {
+        let last_seq = |live: Arc<Replica>| {
             let state = |view: &mut View| view.stream(self.stream).map(|stream| stream.last_seq);
-            lane.machine.with(state)
+            live.machine.with(state)
         };
-        let replica = self.lane.upgrade();
+        let replica = self.replica.upgrade();
         replica.and_then(last_seq).unwrap_or(self.next_seq - 1)
     }
 
-    fn lane(&self) -> Result<Arc<Lane>, Error> {
-        let is_here = *self.height.borrow() != Height::Ended;
-        let lane = self.lane.upgrade().filter(|_| is_here);
-        lane.ok_or_else(|| self.why_ended())
+    fn replica(&self) -> Result<Arc<Replica>, Error> {
+        let is_here = *self.watermark.borrow() != HighWatermark::Ended;
+        let replica = self.replica.upgrade().filter(|_| is_here);
+        replica.ok_or_else(|| self.end_error())
     }
 
     /// Looks up the positions of the next messages. The result is empty at the end of the stream.
-    async fn find(&mut self, lane: &Lane, most: usize) -> Result<Vec<Position>, Error> {
+    async fn find(&mut self, replica: &Replica, limit: usize) -> Result<Vec<Position>, Error> {
         let (stream, from, filters) = (self.stream, self.next_seq, &*self.filters);
-        let look = |view: &mut View| {
+        let query = |view: &mut View| {
             let Some(last_seq) = view.stream(stream).map(|stream| stream.last_seq) else {
                 return Ok(None);
             };
             let mut found = Vec::new();
-            view.next_matches(stream, filters, from, most, &mut found)
+            view.next_matches(stream, filters, from, limit, &mut found)
                 .map_err(from_storage)?;
             let stable_seq = view.stable_seq(stream);
             found.retain(|position| position.seq <= stable_seq);
             Ok(Some((found, stable_seq, last_seq)))
         };
-        let (found, stable_seq, last_seq) = lane.look(look).await?.ok_or_else(|| self.why_ended())?;
+        let (found, stable_seq, last_seq) = replica.lookup(query).await?.ok_or_else(|| self.end_error())?;
         self.seen_seq = last_seq;
         if found.is_empty() {
             self.next_seq = from.max(stable_seq + 1);
@@ -178,23 +178,23 @@ impl Tail {
     }
 
     /// Waits until there may be a message to read.
-    async fn grown(&mut self) -> Result<(), Error> {
+    async fn wait_for_growth(&mut self) -> Result<(), Error> {
         let next_seq = self.next_seq.max(self.seen_seq + 1);
-        let is_due = |height: &Height| match height {
-            Height::At(last_seq) => *last_seq >= next_seq,
-            Height::Ended => true,
+        let is_due = |watermark: &HighWatermark| match watermark {
+            HighWatermark::At(last_seq) => *last_seq >= next_seq,
+            HighWatermark::Ended => true,
         };
-        let grown = self.height.wait_for(is_due).await.map(|height| *height);
+        let grown = self.watermark.wait_for(is_due).await.map(|watermark| *watermark);
         match grown {
-            Ok(Height::At(_)) => Ok(()),
-            Ok(Height::Ended) | Err(_) => Err(self.why_ended()),
+            Ok(HighWatermark::At(_)) => Ok(()),
+            Ok(HighWatermark::Ended) | Err(_) => Err(self.end_error()),
         }
     }
 
     /// Distinguishes deletion from a move or shutdown. A stream's metadata record is deleted before its data.
-    fn why_ended(&self) -> Error {
-        let is_gone = |meta: Arc<MetaMachine>| meta.with(|names| names.get(self.stream).is_none());
-        match self.meta.upgrade().is_some_and(is_gone) {
+    fn end_error(&self) -> Error {
+        let is_deleted = |meta: Arc<MetaMachine>| meta.with(|catalog| catalog.get(self.stream).is_none());
+        match self.meta.upgrade().is_some_and(is_deleted) {
             true => Error::StreamNotFound,
             false => Error::NotAvailable,
         }

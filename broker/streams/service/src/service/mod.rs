@@ -1,8 +1,8 @@
 //! The stream service: the API that frontends call.
 
-mod before;
 pub(crate) mod loss;
 mod recover;
+mod rollback_check;
 pub(crate) mod start;
 #[cfg(test)]
 mod tests;
@@ -18,33 +18,33 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::api::turns::Turns;
+use crate::api::striped_lock::StripedLock;
 use crate::backup;
 use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::error::Error;
+use crate::events::StreamEvents;
 use crate::handle::{ConsumerRef, StreamRef};
-use crate::meta::{Changed, MetaCommand, MetaMachine, MetaOutcome, Placed};
-use crate::metadata::cluster::{LEADER_PATIENCE, Place};
-use crate::metadata::level::Gate;
+use crate::meta::{MetaChange, MetaCommand, MetaMachine, MetaOutcome, StreamRecord};
+use crate::metadata::cluster::{LEADER_TIMEOUT, LeaderLocation};
+use crate::metadata::format_version::FormatState;
 use crate::options::Options;
-use crate::outlet::Outlet;
 use crate::peers::calls::Handlers;
-use crate::peers::{Answered, Peers, Question};
-use crate::proposer::{Door, Leader, Way};
+use crate::peers::{PeerRequest, PeerResponse, Peers};
+use crate::proposer::{Leader, LeaderRoute, ProposalQueue};
 use crate::readers::Readers;
 use crate::registry::Registry;
-use crate::replicas::cleaner::Cleaner;
-use crate::replicas::lane::Lane;
-use crate::replicas::lanes::Lanes;
-use crate::replicas::standalone::Standalone;
-use crate::types::{AccountLimits, Ack, PullRequest, Said};
+use crate::replica_manager::cleaner::Cleaner;
+use crate::replica_manager::replica::Replica;
+use crate::replica_manager::replica_table::Replicas;
+use crate::replica_manager::standalone::Standalone;
+use crate::types::{AccountLimits, Ack, ConsumerInput, PullRequest};
 
 /// Delay before retrying a request that failed during a leadership transfer.
-pub(crate) const HANDED_OVER: Duration = Duration::from_millis(20);
+pub(crate) const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Maximum time that a request waits for its client's earlier publishes.
-const SETTLING: Duration = Duration::from_secs(1);
+const PUBLISH_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's stream service, which manages its streams and consumers.
 pub struct Streams {
@@ -52,11 +52,11 @@ pub struct Streams {
     pub(crate) groups: Arc<Groups>,
     pub(crate) meta: Arc<MetaMachine>,
     pub(crate) meta_group: Arc<Group>,
-    pub(crate) meta_way: Arc<Way>,
-    pub(crate) lanes: Arc<Lanes>,
+    pub(crate) meta_route: Arc<LeaderRoute>,
+    pub(crate) replicas: Arc<Replicas>,
     pub(crate) standalone: Standalone,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) outlet: Arc<dyn Outlet>,
+    pub(crate) events: Arc<dyn StreamEvents>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) readers: Readers,
     pub(crate) log: Arc<dyn LogStore>,
@@ -66,22 +66,22 @@ pub struct Streams {
     /// `None` on a standalone node.
     pub(crate) peers: Option<Arc<Peers>>,
     /// The operator started this node in forced single-node recovery.
-    recovers: bool,
+    is_recovering_alone: bool,
     /// Notified when a stream move starts or ends.
     pub(crate) moves_changed: Notify,
-    pub(crate) leads_changed: watch::Sender<()>,
+    pub(crate) leadership_changed: watch::Sender<()>,
     /// Serializes changes to a stream and its consumers, by stream name.
-    pub(crate) turns: Turns,
+    pub(crate) stream_locks: StripedLock,
     /// Streams that have compression enabled.
     pub(crate) compressed: Mutex<foldhash::HashSet<crate::command::StreamId>>,
     /// Serializes the application of metadata changes to the registry.
-    pub(crate) following: Mutex<()>,
-    pub(crate) gate: Gate,
+    pub(crate) metadata_sync_lock: Mutex<()>,
+    pub(crate) format_state: FormatState,
     pub(crate) handlers: Handlers,
     pub(crate) controller: Controller,
     pub(crate) backups: backup::Backups,
     /// The task that opens and retires replicas. It exits by itself when `stopping` is set.
-    pub(crate) follower: Mutex<Option<JoinHandle<()>>>,
+    pub(crate) replica_manager: Mutex<Option<JoinHandle<()>>>,
     pub(crate) stopping: watch::Sender<bool>,
     cleaner: Mutex<Option<Cleaner>>,
 }
@@ -110,22 +110,24 @@ impl Streams {
     /// Waits until the commands already submitted here for a stream have completed, for at most [`PUBLISH_BARRIER_TIMEOUT`].
     /// This lets a request see its client's earlier asynchronous publishes.
     #[crate::boxed]
-    pub async fn settle(&self, account: &str, stream: &str) {
+    pub async fn await_prior_publishes(&self, account: &str, stream: &str) {
         let Some(stream) = self.registry.find(account, stream) else {
             return;
         };
-        let settled = async {
+        let barrier = async {
             // The barrier fails while publishes rejected by a former leader wait for the next one.
-            while !matches!(stream.enter(Door::mark).await, Ok(Ok(_))) && self.peers.is_some() {
-                tokio::time::sleep(HANDED_OVER).await;
+            while !matches!(stream.with_proposals(ProposalQueue::barrier).await, Ok(Ok(_)))
+                && self.peers.is_some()
+            {
+                tokio::time::sleep(TRANSFER_RETRY_DELAY).await;
             }
         };
-        let _ = tokio::time::timeout(SETTLING, settled).await;
+        let _ = tokio::time::timeout(PUBLISH_BARRIER_TIMEOUT, barrier).await;
     }
 
     /// Whether a consumer engine's inbox is so full that clients that pull or acknowledge should get backpressure.
     pub fn is_full(&self) -> bool {
-        self.lanes.any(|lane| lane.desk.is_full())
+        self.replicas.any(|replica| replica.inbox.is_full())
     }
 
     pub fn is_disk_full(&self) -> bool {
@@ -138,7 +140,7 @@ impl Streams {
     }
 
     /// Reports a new subscription, so that push consumers waiting for it start at once.
-    pub fn subscribed(&self, account: &str, filter: &[u8]) {
+    pub fn on_subscribed(&self, account: &str, filter: &[u8]) {
         self.registry.awaited().subscribed(account, filter);
     }
 
@@ -151,38 +153,38 @@ impl Streams {
         request: PullRequest,
     ) -> Result<(), Error> {
         let stream = self.find(account, stream)?;
-        stream.desk().pull(&stream, consumer, request);
+        stream.inbox().pull(&stream, consumer, request);
         Ok(())
     }
 
     /// Submits an acknowledgement of a delivered message.
     pub fn ack(&self, account: &str, stream: &str, consumer: &str, ack: Ack) -> Result<(), Error> {
         let stream = self.find(account, stream)?;
-        let desk = stream.desk();
-        if desk.is_closed() {
+        let inbox = stream.inbox();
+        if inbox.is_closed() {
             return Err(Error::NotAvailable);
         }
-        desk.ack(stream.id(), consumer, ack);
+        inbox.ack(stream.id(), consumer, ack);
         Ok(())
     }
 
     /// Sends a pull request or acknowledgement to a consumer, on whichever node leads its group. Without a leader, it is queued
     /// or lost.
-    pub fn say(&self, stream: &StreamRef, consumer: &str, said: Said) {
-        match (self.place_of(stream), said) {
-            (Place::There(_), said) => {
+    pub fn send_to_consumer(&self, stream: &StreamRef, consumer: &str, input: ConsumerInput) {
+        match (self.leader_location(stream), input) {
+            (LeaderLocation::Remote(_), input) => {
                 let consumer = ConsumerRef::new(stream.clone(), consumer.into());
-                self.outlet.pass_on(&consumer, said);
+                self.events.forward_to_leader(&consumer, input);
             }
-            (_, Said::Pull(request)) => stream.desk().pull(stream, consumer, request),
-            (_, Said::Ack(ack)) => stream.desk().ack(stream.id(), consumer, ack),
+            (_, ConsumerInput::Pull(request)) => stream.inbox().pull(stream, consumer, request),
+            (_, ConsumerInput::Ack(ack)) => stream.inbox().ack(stream.id(), consumer, ack),
         }
     }
 
     /// Answers a flow control request. Under that ack policy, it acknowledges all messages up to `stored_seq`.
     pub fn flow_control(&self, account: &str, stream: &str, consumer: &str, id: u64, stored_seq: u64) {
         if let Some(stream) = self.registry.find(account, stream) {
-            stream.desk().flow_control(stream.id(), consumer, id, stored_seq);
+            stream.inbox().flow_control(stream.id(), consumer, id, stored_seq);
         }
     }
 
@@ -203,7 +205,7 @@ impl Streams {
 
     /// Returns the number and Raft metrics of each local group.
     pub fn group_metrics(&self) -> Vec<(u32, GroupMetrics)> {
-        let groups = self.groups_here();
+        let groups = self.local_groups();
         groups
             .iter()
             .map(|group| (group.id().0, group.metrics()))
@@ -213,15 +215,15 @@ impl Streams {
     /// Ends all waiting pull requests because the node is shutting down. Returns once the frontends have the status messages, so
     /// call it while clients are still connected.
     pub async fn end_requests(&self) {
-        for lane in self.lanes.all() {
-            let (tell, told) = oneshot::channel();
-            lane.desk.run(move |engine| {
+        for replica in self.replicas.all() {
+            let (done_tx, done) = oneshot::channel();
+            replica.inbox.run(move |engine| {
                 engine.end_all_requests();
                 // The caller may have stopped waiting.
-                let _ = tell.send(());
+                let _ = done_tx.send(());
             });
             // An engine that has exited has already ended its requests.
-            let _ = told.await;
+            let _ = done.await;
         }
     }
 
@@ -229,22 +231,22 @@ impl Streams {
     /// disk.
     #[crate::boxed]
     pub async fn shutdown(&self) {
-        self.controller.hand_all_over().await;
+        self.controller.transfer_all_leadership().await;
         self.stopping.send_replace(true);
         self.controller.stop().await;
-        let follower = self.follower.lock().take();
-        if let Some(follower) = follower {
-            let _ = follower.await;
+        let replica_manager = self.replica_manager.lock().take();
+        if let Some(replica_manager) = replica_manager {
+            let _ = replica_manager.await;
         }
         drop(self.standalone.creating.lock().await);
-        self.lanes.close().await;
+        self.replicas.close().await;
         self.readers.close().await;
         let cleaner = self.cleaner.lock().take();
         if let Some(cleaner) = cleaner {
             cleaner.stop().await;
         }
-        for lane in self.lanes.all() {
-            lane.group.shutdown().await;
+        for replica in self.replicas.all() {
+            replica.group.shutdown().await;
         }
         self.meta_group.shutdown().await;
         if let Err(error) = self.state.flush() {
@@ -259,94 +261,108 @@ impl Streams {
 
     /// Returns the streams of all accounts whose configuration satisfies `is_wanted`.
     pub fn select(&self, is_wanted: impl Fn(&crate::config::StreamConfig) -> bool) -> Vec<StreamRef> {
-        let wanted = |placed: &Arc<Placed>| is_wanted(&placed.config).then_some(placed.id);
-        let ids: Vec<_> = self.meta.with(|names| names.all().filter_map(wanted).collect());
+        let wanted = |record: &Arc<StreamRecord>| is_wanted(&record.config).then_some(record.id);
+        let ids: Vec<_> = self
+            .meta
+            .with(|catalog| catalog.all().filter_map(wanted).collect());
         ids.into_iter().filter_map(|id| self.by_id(id)).collect()
     }
 
-    pub(crate) async fn stops(&self) {
+    pub(crate) async fn wait_for_shutdown(&self) {
         // Cannot fail: `self` owns the sender.
-        let _ = self.stopping.subscribe().wait_for(|stops| *stops).await;
+        let _ = self
+            .stopping
+            .subscribe()
+            .wait_for(|is_stopping| *is_stopping)
+            .await;
     }
 
     /// Returns the groups that have a replica on this node, including the metadata group.
-    pub(crate) fn groups_here(&self) -> Vec<Arc<Group>> {
-        let data = self.lanes.all();
+    pub(crate) fn local_groups(&self) -> Vec<Arc<Group>> {
+        let data = self.replicas.all();
         std::iter::once(&self.meta_group)
-            .chain(data.iter().map(|lane| &lane.group))
+            .chain(data.iter().map(|replica| &replica.group))
             .cloned()
             .collect()
     }
 
-    pub(crate) fn lane_of(&self, placed: &Placed) -> Option<Arc<Lane>> {
-        self.lanes.get(placed.group)
+    pub(crate) fn replica_for(&self, record: &StreamRecord) -> Option<Arc<Replica>> {
+        self.replicas.get(record.group)
     }
 
     /// Returns a stream's metadata record and this node's replica of its group. Fails if there is no local replica.
-    pub(crate) fn locate(&self, account: &str, stream: &str) -> Result<(Arc<Placed>, Arc<Lane>), Error> {
-        let placed = self
+    pub(crate) fn locate(
+        &self,
+        account: &str,
+        stream: &str,
+    ) -> Result<(Arc<StreamRecord>, Arc<Replica>), Error> {
+        let record = self
             .meta
-            .with(|names| names.find(account, stream))
+            .with(|catalog| catalog.find(account, stream))
             .ok_or(Error::StreamNotFound)?;
-        let lane = self.lane_of(&placed).ok_or(match self.peers {
+        let replica = self.replica_for(&record).ok_or(match self.peers {
             Some(_) => Error::NotAvailable,
             None => Error::StreamNotFound,
         })?;
-        Ok((placed, lane))
+        Ok((record, replica))
     }
 
     /// Applies a command to a stream's metadata record, and returns the record.
     #[crate::boxed]
-    pub(crate) async fn change_stream(&self, command: &MetaCommand) -> Result<Arc<Placed>, Error> {
-        match self.change_names(command).await? {
-            Changed::Stream(placed) => Ok(placed),
-            Changed::Members => Err(Error::OutcomeUnknown),
+    pub(crate) async fn change_stream(&self, command: &MetaCommand) -> Result<Arc<StreamRecord>, Error> {
+        match self.change_metadata(command).await? {
+            MetaChange::Stream(record) => Ok(record),
+            MetaChange::Members => Err(Error::OutcomeUnknown),
         }
     }
 
     /// Proposes a command through the leader of the metadata group.
     #[crate::boxed]
-    pub(crate) async fn change_names(&self, command: &MetaCommand) -> MetaOutcome {
-        let until = Instant::now() + LEADER_PATIENCE;
+    pub(crate) async fn change_metadata(&self, command: &MetaCommand) -> MetaOutcome {
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            if self.meta_way.leader() == Leader::Nobody {
+            if self.meta_route.leader() == Leader::Unknown {
                 // A timeout surfaces as a refused proposal below.
-                let _ = tokio::time::timeout_at(until, self.meta_way.wait_for_leader()).await;
+                let _ = tokio::time::timeout_at(deadline, self.meta_route.wait_for_leader()).await;
             }
-            let answered = match (self.meta_way.leader(), &self.peers) {
-                (Leader::There(node), Some(peers)) => {
-                    peers.ask(node, &Question::Names(command.encode())).await
+            let response = match (self.meta_route.leader(), &self.peers) {
+                (Leader::Remote(node), Some(peers)) => {
+                    peers
+                        .request(node, &PeerRequest::ProposeMetadata(command.encode()))
+                        .await
                 }
-                _ => self.propose_names(command.encode()).await,
+                _ => self.propose_metadata(command.encode()).await,
             };
-            match answered {
-                Answered::Done(changed) => return Ok(changed),
-                Answered::Refused(error) => return Err(error),
+            match response {
+                PeerResponse::Done(changed) => return Ok(changed),
+                PeerResponse::Refused(error) => return Err(error),
                 // Leadership is being transferred, and the command had no effect.
-                Answered::NotLeader if self.peers.is_some() && Instant::now() < until => {
-                    tokio::time::sleep(HANDED_OVER).await;
+                PeerResponse::NotLeader if self.peers.is_some() && Instant::now() < deadline => {
+                    tokio::time::sleep(TRANSFER_RETRY_DELAY).await;
                 }
-                Answered::NotLeader => return Err(Error::NotAvailable),
-                Answered::Unknown => return Err(Error::OutcomeUnknown),
+                PeerResponse::NotLeader => return Err(Error::NotAvailable),
+                PeerResponse::Unknown => return Err(Error::OutcomeUnknown),
             }
         }
     }
 
     /// Proposes to the local replica of the metadata group. The command is submitted by this call, not when the future is
     /// polled.
-    pub(crate) fn propose_names(
+    pub(crate) fn propose_metadata(
         &self,
         command: Bytes,
-    ) -> impl Future<Output = Answered<Changed>> + Send + use<> {
+    ) -> impl Future<Output = PeerResponse<MetaChange>> + Send + use<> {
         let proposal = self.meta_group.propose(command);
         async move {
             match proposal.await {
                 Ok(reply) => match reply.downcast::<MetaOutcome>() {
-                    Ok(outcome) => outcome.map_or_else(Answered::Refused, Answered::Done),
-                    Err(_) => Answered::Unknown,
+                    Ok(outcome) => outcome.map_or_else(PeerResponse::Refused, PeerResponse::Done),
+                    Err(_) => PeerResponse::Unknown,
                 },
-                Err(ProposeError::NotLeader) => Answered::NotLeader,
-                Err(error) => crate::proposer::refusal(&error).map_or(Answered::Unknown, Answered::Refused),
+                Err(ProposeError::NotLeader) => PeerResponse::NotLeader,
+                Err(error) => {
+                    crate::proposer::refusal(&error).map_or(PeerResponse::Unknown, PeerResponse::Refused)
+                }
             }
         }
     }

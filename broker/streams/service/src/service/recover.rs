@@ -10,7 +10,7 @@ use crate::meta::{Members, MetaCommand, NodeState};
 use crate::service::start::StartError;
 
 /// Timeout for becoming leader of the metadata group, in which this node is the only voter.
-const LEAD: Duration = Duration::from_secs(30);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Streams {
     /// Completes a forced recovery, after this node has been made the only voter of its groups. All other nodes are marked as
@@ -19,7 +19,7 @@ impl Streams {
     /// # Errors
     /// The metadata cannot be changed or made durable.
     pub(super) async fn recover_alone(&self) -> Result<(), StartError> {
-        let leads = tokio::time::timeout(LEAD, self.meta_way.lead()).await;
+        let leads = tokio::time::timeout(ELECTION_TIMEOUT, self.meta_route.wait_until_leading()).await;
         if !matches!(leads, Ok(Some(_))) {
             return Err(StartError::Recovery(
                 "this node is not the leader of the metadata group".into(),
@@ -32,27 +32,27 @@ impl Streams {
         };
         for node in self.meta.with_members(others) {
             let state = NodeState::Gone;
-            let gone = self.change_names(&MetaCommand::SetState { node, state }).await;
-            gone.map_err(|error: Error| StartError::Recovery(error.to_string()))?;
+            let removed = self.change_metadata(&MetaCommand::SetState { node, state }).await;
+            removed.map_err(|error: Error| StartError::Recovery(error.to_string()))?;
         }
-        self.shut_out();
+        self.update_rejected_peers();
         // The next start must know the removed nodes before it accepts any connection.
         let durable = self.meta_group.snapshot().await;
         durable.map_err(|error| StartError::Recovery(error.to_string()))?;
-        for stream in self.out_of_reach(own) {
+        for stream in self.streams_without_replica(own) {
             tracing::error!(stream, "stream is unavailable: this node had no replica of it");
         }
         Ok(())
     }
 
-    fn out_of_reach(&self, own: u64) -> Vec<String> {
-        self.meta.with_all(|names, members| {
+    fn streams_without_replica(&self, own: u64) -> Vec<String> {
+        self.meta.with_all(|catalog, members| {
             let is_lost = |group: u32| {
                 let group = members.group(group);
                 group.is_some_and(|group| !group.members.contains(&own))
             };
-            let lost = names.all().filter(|placed| is_lost(placed.group));
-            lost.map(|placed| format!("{} of account {}", placed.config.name, placed.account))
+            let lost = catalog.all().filter(|record| is_lost(record.group));
+            lost.map(|record| format!("{} of account {}", record.config.name, record.account))
                 .collect()
         })
     }

@@ -6,34 +6,34 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use mainstem_raft::{Circle, Groups};
-use mainstem_storage::{GroupId, Kept, Liveness, LogStore, StateStore, StorageError};
+use mainstem_raft::{Groups, RejoinPeers};
+use mainstem_storage::{Durability, GroupId, Liveness, LogStore, StateStore, StorageError};
 use mainstem_transport::{Service, Transport};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-use super::before;
+use super::rollback_check;
 use crate::Streams;
-use crate::api::turns::Turns;
+use crate::api::striped_lock::StripedLock;
 use crate::backup::Backups;
 use crate::clock::Clock;
 use crate::controller::Controller;
-use crate::engine::Desk;
+use crate::delivery::EngineInbox;
+use crate::events::StreamEvents;
 use crate::machine::GroupMachine;
-use crate::meta::{Members, MetaMachine, Start};
+use crate::meta::{Members, MetaMachine, StartId};
 use crate::options::Options;
-use crate::outlet::Outlet;
 use crate::peers::{self, Peers};
-use crate::proposer::{Door, Way};
+use crate::proposer::{LeaderRoute, ProposalQueue};
 use crate::readers::Readers;
-use crate::reads::heights::Heights;
+use crate::reads::watermarks::HighWatermarks;
 use crate::registry::Registry;
-use crate::replicas::Failed;
-use crate::replicas::availability::Alarms;
-use crate::replicas::cleaner::{self, Cleaner};
-use crate::replicas::lane::{self, Entrance, Lane};
-use crate::replicas::standalone::Standalone;
+use crate::replica_manager::FailedGroups;
+use crate::replica_manager::availability::Alarms;
+use crate::replica_manager::cleaner::{self, Cleaner};
+use crate::replica_manager::replica::{self, GroupIngress, Replica};
+use crate::replica_manager::standalone::Standalone;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -42,7 +42,7 @@ pub enum StartError {
     #[error(transparent)]
     Group(mainstem_raft::StartError),
     #[error("the node ID file is missing from the data directory")]
-    NoNumber,
+    MissingNodeId,
     #[error("data directory is stale: it was rolled back")]
     RolledBack,
     #[error("the data directory uses format version {0}: start a newer release")]
@@ -65,27 +65,29 @@ impl From<mainstem_raft::StartError> for StartError {
 impl StartError {
     /// Whether the node has lost data. [`accept_loss`](super::accept_loss) can repair a log and state that do not match.
     pub fn is_loss(&self) -> bool {
-        use mainstem_raft::StartError::{Behind, Old, RolledBack};
+        use mainstem_raft::StartError::{LogTruncated, RolledBack, StaleState};
         matches!(
             self,
-            Self::Group(Behind { .. } | Old { .. } | RolledBack { .. }) | Self::NoNumber | Self::RolledBack
+            Self::Group(LogTruncated { .. } | StaleState { .. } | RolledBack { .. })
+                | Self::MissingNodeId
+                | Self::RolledBack
         )
     }
 }
 
 /// The dependencies and options that the service starts with.
-pub struct Parts {
+pub struct ServiceParts {
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
     pub options: Options,
-    pub outlet: Arc<dyn Outlet>,
+    pub events: Arc<dyn StreamEvents>,
     pub clock: Arc<dyn Clock>,
     /// `None` on a standalone node.
-    pub cluster: Option<Cluster>,
+    pub cluster: Option<ClusterSetup>,
 }
 
 /// This node's cluster configuration and identity.
-pub struct Cluster {
+pub struct ClusterSetup {
     pub transport: Arc<Transport>,
     /// The cluster's name.
     pub cluster: Box<str>,
@@ -95,11 +97,11 @@ pub struct Cluster {
     /// The node ID was just assigned, so the data directory must be empty.
     pub is_new: bool,
     /// Forced recovery after the permanent loss of a quorum: this node continues as the only voter, with the data it has.
-    pub recovers: bool,
+    pub is_recovering_alone: bool,
     /// Identifies this start of the node, to detect a rolled back data directory.
-    pub start: Start,
+    pub start: StartId,
     /// Existing members, which are asked about this node's earlier state before it participates.
-    pub others: BTreeSet<u64>,
+    pub existing_members: BTreeSet<u64>,
     pub tags: Vec<Box<str>>,
     /// Number of data groups that each node should lead.
     pub groups_per_node: usize,
@@ -114,33 +116,41 @@ impl Streams {
     /// this returns. A standalone node then has everything it ever acknowledged. A cluster node has what it knew when it
     /// stopped, and catches up from its peers.
     #[crate::boxed]
-    pub async fn start(parts: Parts) -> Result<Arc<Self>, StartError> {
-        let Parts {
+    pub async fn start(parts: ServiceParts) -> Result<Arc<Self>, StartError> {
+        let ServiceParts {
             log,
             state,
             options,
-            outlet,
+            events,
             clock,
             cluster,
         } = parts;
         let transport = cluster.as_ref().map(|cluster| Arc::clone(&cluster.transport));
         let groups = Groups::new(Arc::clone(&log), Arc::clone(&state), options.raft, transport)?;
-        let recovers = cluster.as_ref().is_some_and(|cluster| cluster.recovers);
-        let names_leader = match &cluster {
-            Some(cluster) => before::look_back(cluster, &groups).await?,
+        let is_recovering_alone = cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.is_recovering_alone);
+        let meta_leader = match &cluster {
+            Some(cluster) => rollback_check::check_rollback(cluster, &groups).await?,
             None => None,
         };
-        let opening = groups.open(GroupId(lane::META), Kept::Synced)?;
-        if recovers {
-            mainstem_raft::make_sole(&log, GroupId(lane::META), Kept::Synced, options.raft.node_id).await?;
+        let opening = groups.open(GroupId(replica::META), Durability::Synced)?;
+        if is_recovering_alone {
+            mainstem_raft::force_single_voter(
+                &log,
+                GroupId(replica::META),
+                Durability::Synced,
+                options.raft.node_id,
+            )
+            .await?;
         }
-        let meta = MetaMachine::open(GroupId(lane::META), Arc::clone(&state))?;
+        let meta = MetaMachine::open(GroupId(replica::META), Arc::clone(&state))?;
         if let Some(cluster) = &cluster {
             // Reject removed and outdated nodes before they can reach any group.
-            cluster.transport.set_gone(meta.with_members(Members::gone));
+            cluster.transport.set_removed(meta.with_members(Members::gone));
             cluster
                 .transport
-                .require_level(meta.with_members(|members| members.level));
+                .require_format_version(meta.with_members(|members| members.format_version));
         }
         let peers = cluster.as_ref().map(|cluster| {
             Peers::new(
@@ -149,34 +159,36 @@ impl Streams {
                 Arc::clone(&meta),
             )
         });
-        let is_announced = match (&cluster, &peers, names_leader) {
-            (Some(cluster), Some(peers), Some(leader)) => before::tell_start(cluster, peers, leader).await?,
+        let is_announced = match (&cluster, &peers, meta_leader) {
+            (Some(cluster), Some(peers), Some(leader)) => {
+                rollback_check::announce_start(cluster, peers, leader).await?
+            }
             _ => false,
         };
         let machine = Arc::clone(&meta) as Arc<dyn mainstem_raft::Machine>;
         let meta_group = match &cluster {
             None => opening.start(machine).await?,
-            Some(_) => opening.join(machine, Circle::default()).await?,
+            Some(_) => opening.join(machine, RejoinPeers::default()).await?,
         };
-        if cluster.as_ref().is_some_and(|cluster| cluster.is_new) && meta_group.is_begun().await {
-            return Err(StartError::NoNumber);
+        if cluster.as_ref().is_some_and(|cluster| cluster.is_new) && meta_group.is_initialized().await {
+            return Err(StartError::MissingNodeId);
         }
         let registry = Registry::new(&options);
         let readers = Readers::start(options.reader_threads)?;
-        let meta_way = Way::new(lane::META, Some(Arc::clone(&meta_group)), peers.clone());
-        let lanes = Arc::default();
+        let meta_route = LeaderRoute::new(replica::META, Some(Arc::clone(&meta_group)), peers.clone());
+        let replicas = Arc::default();
         let streams = Arc::new_cyclic(|streams| Self {
             options,
             groups,
-            controller: Controller::new(streams, &meta, &meta_group, &meta_way, &lanes, peers.clone()),
-            backups: Backups::new(streams, &meta, &lanes),
-            meta_way,
+            controller: Controller::new(streams, &meta, &meta_group, &meta_route, &replicas, peers.clone()),
+            backups: Backups::new(streams, &meta, &replicas),
+            meta_route,
             meta,
             meta_group,
-            lanes,
+            replicas,
             standalone: Standalone::new(Weak::clone(streams)),
             registry: Arc::new(registry),
-            outlet,
+            events,
             clock,
             readers,
             log,
@@ -186,29 +198,29 @@ impl Streams {
                 .map(|cluster| cluster.address.clone())
                 .unwrap_or_default(),
             peers,
-            recovers,
+            is_recovering_alone,
             moves_changed: Notify::new(),
-            leads_changed: tokio::sync::watch::Sender::default(),
-            turns: Turns::new(),
+            leadership_changed: tokio::sync::watch::Sender::default(),
+            stream_locks: StripedLock::new(),
             compressed: Mutex::default(),
-            following: Mutex::default(),
-            gate: Default::default(),
+            metadata_sync_lock: Mutex::default(),
+            format_state: Default::default(),
             handlers: Default::default(),
-            follower: Mutex::default(),
+            replica_manager: Mutex::default(),
             stopping: watch::Sender::new(false),
             cleaner: Mutex::default(),
         });
         Backups::serve_backups(&streams);
-        let level = streams.load_level();
-        if level > crate::LEVEL {
+        let format_version = streams.load_format_version();
+        if format_version > crate::FORMAT_VERSION {
             streams.meta_group.shutdown().await;
-            return Err(StartError::NewerFormat(level));
+            return Err(StartError::NewerFormat(format_version));
         }
         match cluster {
-            None => streams.start_alone().await?,
-            Some(cluster) => streams.start_in(cluster, is_announced).await,
+            None => streams.start_standalone().await?,
+            Some(cluster) => streams.start_clustered(cluster, is_announced).await,
         }
-        if recovers {
+        if is_recovering_alone {
             streams.recover_alone().await?;
         }
         streams.watch_elections(&streams.meta_group);
@@ -219,17 +231,17 @@ impl Streams {
 
     /// Opens the groups known from the last run, and starts the controller tasks. `is_announced` says that the cluster has
     /// already recorded this start.
-    async fn start_in(self: &Arc<Self>, cluster: Cluster, is_announced: bool) {
-        let desk = peers::Desk::new(Arc::downgrade(self));
-        cluster.transport.serve(Service::Ask, Arc::new(desk));
+    async fn start_clustered(self: &Arc<Self>, cluster: ClusterSetup, is_announced: bool) {
+        let service = peers::PeerService::new(Arc::downgrade(self));
+        cluster.transport.serve(Service::Ask, Arc::new(service));
         self.meta.take_changed();
-        self.follow_groups(&mut Failed::new()).await;
+        self.open_assigned_groups(&mut FailedGroups::new()).await;
         self.register_all();
-        let follower = tokio::spawn(crate::replicas::follow(
+        let replica_manager = tokio::spawn(crate::replica_manager::manage_replicas(
             Arc::downgrade(self),
             Arc::clone(&cluster.members_changed),
         ));
-        *self.follower.lock() = Some(follower);
+        *self.replica_manager.lock() = Some(replica_manager);
         Controller::start(self, &cluster, is_announced);
     }
 
@@ -242,120 +254,127 @@ impl Streams {
             };
             // Checked with each cleaner pass, so that alarms need no timer of their own.
             alarms.lock().check(&streams);
-            streams.groups_here()
+            streams.local_groups()
         };
-        let parts = cleaner::Parts {
+        let parts = cleaner::CleanerParts {
             log: Arc::clone(&self.log),
             state: Arc::clone(&self.state),
             groups: Box::new(groups),
-            every: self.options.clean_every,
+            base_interval: self.options.clean_interval,
         };
         Cleaner::start(parts, tokio::runtime::Handle::current())
     }
 
     /// Ensures that a data group without a local replica has an ingress.
-    pub(crate) fn enter(&self, number: u32, kept: Kept) {
-        if let (entrance, Some(proposer)) = self.entrance(number, kept) {
-            self.lanes.enter(number, &entrance, proposer);
+    pub(crate) fn ensure_ingress(&self, number: u32, durability: Durability) {
+        if let (ingress, Some(proposer)) = self.ingress(number, durability) {
+            self.replicas.add_ingress(number, &ingress, proposer);
         }
     }
 
     /// Returns a data group's ingress. A new one is not registered yet, and is returned with its proposer task.
-    fn entrance(&self, number: u32, kept: Kept) -> (Arc<Entrance>, Option<JoinHandle<()>>) {
-        if let Some(entrance) = self.lanes.entrance(number) {
-            return (entrance, None);
+    fn ingress(&self, number: u32, durability: Durability) -> (Arc<GroupIngress>, Option<JoinHandle<()>>) {
+        if let Some(ingress) = self.replicas.ingress(number) {
+            return (ingress, None);
         }
-        let entrance = Arc::new(Entrance {
-            way: Way::new(number, None, self.peers.clone()),
-            door: Door::new(Arc::clone(&self.outlet), &self.registry),
-            desk: Desk::default(),
+        let ingress = Arc::new(GroupIngress {
+            route: LeaderRoute::new(number, None, self.peers.clone()),
+            proposals: ProposalQueue::new(Arc::clone(&self.events), &self.registry),
+            inbox: EngineInbox::default(),
         });
-        entrance.desk.close();
-        let (way, clock) = (Arc::clone(&entrance.way), Arc::clone(&self.clock));
-        let proposer = entrance.door.proposer(way, clock, kept != Kept::Memory);
-        (entrance, Some(tokio::spawn(proposer.run())))
+        ingress.inbox.close();
+        let (route, clock) = (Arc::clone(&ingress.route), Arc::clone(&self.clock));
+        let proposer = ingress
+            .proposals
+            .proposer(route, clock, durability != Durability::Memory);
+        (ingress, Some(tokio::spawn(proposer.run())))
     }
 
     /// Opens the local replica of a data group, and registers its ingress if that is new. `bootstrap` has the initial members,
     /// in case the group is not initialized yet; it is `None` on a standalone node.
-    pub(crate) async fn open_lane(
+    pub(crate) async fn open_replica(
         &self,
         number: u32,
-        kept: Kept,
-        circle: Option<Circle>,
-    ) -> Result<Arc<Lane>, StartError> {
-        let (entrance, proposer) = self.entrance(number, kept);
-        let opened = self.open_behind(&entrance, number, kept, circle).await;
+        durability: Durability,
+        bootstrap: Option<RejoinPeers>,
+    ) -> Result<Arc<Replica>, StartError> {
+        let (ingress, proposer) = self.ingress(number, durability);
+        let opened = self
+            .open_replica_with(&ingress, number, durability, bootstrap)
+            .await;
         match (&opened, proposer) {
-            (Ok(_), Some(proposer)) => self.lanes.enter(number, &entrance, proposer),
+            (Ok(_), Some(proposer)) => self.replicas.add_ingress(number, &ingress, proposer),
             // The new ingress was never registered. Closing it ends its proposer.
-            (Err(_), Some(_)) => entrance.door.close(),
+            (Err(_), Some(_)) => ingress.proposals.close(),
             (_, None) => {}
         }
         opened
     }
 
-    async fn open_behind(
+    async fn open_replica_with(
         &self,
-        entrance: &Entrance,
+        ingress: &GroupIngress,
         number: u32,
-        kept: Kept,
-        circle: Option<Circle>,
-    ) -> Result<Arc<Lane>, StartError> {
+        durability: Durability,
+        bootstrap: Option<RejoinPeers>,
+    ) -> Result<Arc<Replica>, StartError> {
         // Retain the whole log until a state machine is open to say which entries are live.
         self.log.set_liveness(
             GroupId(number),
-            Arc::new(Needs(Weak::new(), Arc::downgrade(&self.outlet))),
+            Arc::new(MachineLiveness(Weak::new(), Arc::downgrade(&self.events))),
         );
-        let opening = self.groups.open(GroupId(number), kept)?;
-        if self.recovers && circle.is_some() {
-            mainstem_raft::make_sole(&self.log, GroupId(number), kept, self.node_id()).await?;
+        let opening = self.groups.open(GroupId(number), durability)?;
+        if self.is_recovering_alone && bootstrap.is_some() {
+            mainstem_raft::force_single_voter(&self.log, GroupId(number), durability, self.node_id()).await?;
         }
-        let (woken, (heights, listener)) = (entrance.desk.clone(), Heights::new());
-        let told = Arc::clone(&heights);
+        let (inbox, (watermarks, notifier)) = (ingress.inbox.clone(), HighWatermarks::new());
+        let notified = Arc::clone(&watermarks);
         let (log, state) = (Arc::clone(&self.log), Arc::clone(&self.state));
         let machine = GroupMachine::open(GroupId(number), log, state, move || {
-            woken.wake();
-            told.changed();
+            inbox.wake();
+            notified.on_applied();
         })?;
-        tokio::spawn(listener.run(Arc::downgrade(&heights), Arc::downgrade(&machine)));
+        tokio::spawn(notifier.run(Arc::downgrade(&watermarks), Arc::downgrade(&machine)));
         self.log.set_liveness(
             GroupId(number),
-            Arc::new(Needs(Arc::downgrade(&machine), Arc::downgrade(&self.outlet))),
+            Arc::new(MachineLiveness(
+                Arc::downgrade(&machine),
+                Arc::downgrade(&self.events),
+            )),
         );
-        let of_group = Arc::clone(&machine) as Arc<dyn mainstem_raft::Machine>;
-        let group = match circle {
-            None => opening.start(of_group).await?,
-            Some(circle) => opening.join(of_group, circle).await?,
+        let raft_machine = Arc::clone(&machine) as Arc<dyn mainstem_raft::Machine>;
+        let group = match bootstrap {
+            None => opening.start(raft_machine).await?,
+            Some(bootstrap) => opening.join(raft_machine, bootstrap).await?,
         };
-        machine.with(|view| self.registry.count(view));
+        machine.with(|view| self.registry.record_usage(view));
         let counters = crate::proposer::Counters {
             machine: Arc::clone(&machine),
             readers: self.readers.clone(),
         };
-        entrance.way.counters.store(Some(Arc::new(counters)));
-        entrance.way.set_replica(Some(Arc::clone(&group)));
-        entrance.desk.reopen();
-        Ok(Arc::new(Lane {
-            way: Arc::clone(&entrance.way),
+        ingress.route.counters.store(Some(Arc::new(counters)));
+        ingress.route.set_replica(Some(Arc::clone(&group)));
+        ingress.inbox.reopen();
+        Ok(Arc::new(Replica {
+            route: Arc::clone(&ingress.route),
             group,
             machine,
             log: Arc::clone(&self.log),
-            door: Arc::clone(&entrance.door),
-            outlet: Arc::clone(&self.outlet),
-            desk: entrance.desk.clone(),
-            kept,
+            proposals: Arc::clone(&ingress.proposals),
+            events: Arc::clone(&self.events),
+            inbox: ingress.inbox.clone(),
+            durability,
             readers: self.readers.clone(),
-            heights,
-            leads_since_ns: AtomicU64::new(0),
+            watermarks,
+            leader_since_ns: AtomicU64::new(0),
         }))
     }
 }
 
 /// Tells the log cleaner which data a state machine still needs. The references are weak, because the machine owns the log.
-struct Needs(Weak<GroupMachine>, Weak<dyn Outlet>);
+struct MachineLiveness(Weak<GroupMachine>, Weak<dyn StreamEvents>);
 
-impl Liveness for Needs {
+impl Liveness for MachineLiveness {
     fn live_bytes(&self, range: Range<u64>) -> u64 {
         // Without the machine, assume that everything is live.
         self.0
@@ -368,10 +387,9 @@ impl Liveness for Needs {
             return Some(entry.clone());
         };
         let stripped = machine.strip(index, entry)?;
-        let thinned = self
-            .1
-            .upgrade()
-            .and_then(|outlet| machine.thin(index, &stripped, |batch, gone| outlet.thin(batch, gone)));
+        let thinned = self.1.upgrade().and_then(|events| {
+            machine.compact_batches(index, &stripped, |batch, gone| events.compact_batch(batch, gone))
+        });
         Some(thinned.unwrap_or(stripped))
     }
 }

@@ -7,27 +7,32 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstem_storage::{Storage, StorageError};
 
-use super::start::Parts;
+use super::start::ServiceParts;
 use crate::Streams;
 use crate::clock::SystemClock;
 use crate::command::{Command, ConsumerId, StreamId};
 use crate::config::{AckPolicy, ConsumerConfig, StreamConfig};
 use crate::error::Error;
+use crate::events::{Advisory, Delivery, DeliveryCapacity, FrontId, Published, Status, StreamEvents, Target};
 use crate::handle::ConsumerRef;
-use crate::meta::{MetaCommand, Placed};
+use crate::meta::{MetaCommand, StreamRecord};
 use crate::options::Options;
-use crate::outlet::{Advisory, Delivery, FrontId, Outlet, Published, Room, Status, Target};
-use crate::types::{Action, InfoOptions, Said};
+use crate::types::{Action, ConsumerInput, InfoOptions};
 
 const ACCOUNT: &str = "A";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Ignores all events.
-struct Nobody;
+struct NoEvents;
 
-impl Outlet for Nobody {
-    fn deliver(&self, _to: &Target, _consumer: &ConsumerRef, _deliveries: &[Delivery<'_>]) -> Room {
-        Room::More
+impl StreamEvents for NoEvents {
+    fn deliver(
+        &self,
+        _to: &Target,
+        _consumer: &ConsumerRef,
+        _deliveries: &[Delivery<'_>],
+    ) -> DeliveryCapacity {
+        DeliveryCapacity::Available
     }
 
     fn status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
@@ -45,33 +50,33 @@ impl Outlet for Nobody {
 
     fn confirmed(&self, _account: &str, _reply: Bytes) {}
 
-    fn pass_on(&self, _consumer: &ConsumerRef, _said: Said) {}
+    fn forward_to_leader(&self, _consumer: &ConsumerRef, _message: ConsumerInput) {}
 
     fn advisory(&self, _account: &str, _advisory: Advisory) {}
 }
 
 /// Opens the store, retrying while the tasks of a stopped service still hold its lock.
-async fn open(folder: &Path) -> Storage {
+async fn open(dir: &Path) -> Storage {
     let options = mainstem_storage::Options {
-        mark_bytes: 0,
+        min_free_bytes: 0,
         ballast_bytes: 0,
         ..mainstem_storage::Options::default()
     };
     loop {
-        match Storage::open(folder, options.clone()) {
+        match Storage::open(dir, options.clone()) {
             Err(StorageError::Locked(_)) => tokio::time::sleep(Duration::from_millis(2)).await,
             opened => return opened.unwrap(),
         }
     }
 }
 
-async fn start(folder: &Path) -> (Storage, Arc<Streams>) {
-    let storage = tokio::time::timeout(PATIENCE, open(folder)).await.unwrap();
-    let streams = Streams::start(Parts {
+async fn start(dir: &Path) -> (Storage, Arc<Streams>) {
+    let storage = tokio::time::timeout(TIMEOUT, open(dir)).await.unwrap();
+    let streams = Streams::start(ServiceParts {
         log: Arc::clone(&storage.log),
         state: Arc::clone(&storage.state),
         options: Options::default(),
-        outlet: Arc::new(Nobody),
+        events: Arc::new(NoEvents),
         clock: Arc::new(SystemClock::new()),
         cluster: None,
     })
@@ -89,7 +94,7 @@ fn config(name: &str) -> StreamConfig {
 }
 
 /// Copies a recorded configuration under another name.
-fn named(like: &Placed, name: &str) -> StreamConfig {
+fn config_like(like: &StreamRecord, name: &str) -> StreamConfig {
     StreamConfig {
         name: name.into(),
         subjects: vec![format!("{name}.>").into()],
@@ -97,15 +102,15 @@ fn named(like: &Placed, name: &str) -> StreamConfig {
     }
 }
 
-async fn create(streams: &Streams, name: &str) -> Arc<Placed> {
+async fn create(streams: &Streams, name: &str) -> Arc<StreamRecord> {
     streams.create_stream(ACCOUNT, config(name), false).await.unwrap();
     streams.locate(ACCOUNT, name).unwrap().0
 }
 
 #[tokio::test]
-async fn a_start_makes_names_and_data_agree() {
-    let folder = tempfile::tempdir().unwrap();
-    let (storage, streams) = start(folder.path()).await;
+async fn startup_reconciles_data_with_metadata() {
+    let dir = tempfile::tempdir().unwrap();
+    let (storage, streams) = start(dir.path()).await;
     let (changed, deleted) = (
         create(&streams, "changed").await,
         create(&streams, "deleted").await,
@@ -116,44 +121,44 @@ async fn a_start_makes_names_and_data_agree() {
         group: changed.group,
         created_ns: 1,
         max_streams: -1,
-        config: named(&changed, "created"),
+        config: config_like(&changed, "created"),
     };
-    streams.change_names(&created).await.unwrap();
-    let mut smaller = named(&changed, "changed");
+    streams.change_metadata(&created).await.unwrap();
+    let mut smaller = config_like(&changed, "changed");
     smaller.max_msgs = 7;
     let update = MetaCommand::Update {
         id: changed.id,
         config: smaller,
     };
-    streams.change_names(&update).await.unwrap();
+    streams.change_metadata(&update).await.unwrap();
     let delete = MetaCommand::Delete { id: deleted.id };
-    streams.change_names(&delete).await.unwrap();
-    let lane = streams.lane_of(&changed).unwrap();
-    let nameless = Command::CreateStream {
+    streams.change_metadata(&delete).await.unwrap();
+    let replica = streams.replica_for(&changed).unwrap();
+    let orphan = Command::CreateStream {
         stream: StreamId(999),
         account: ACCOUNT.into(),
-        config: named(&changed, "nameless"),
+        config: config_like(&changed, "nameless"),
     };
-    lane.door.call(&nameless).await.unwrap();
+    replica.proposals.call(&orphan).await.unwrap();
     streams.shutdown().await;
-    drop((lane, streams));
+    drop((replica, streams));
     storage.close().unwrap();
 
-    let (_storage, streams) = start(folder.path()).await;
+    let (_storage, streams) = start(dir.path()).await;
     for name in ["created", "changed"] {
         let info = streams.stream_info(ACCOUNT, name, &InfoOptions::default()).await;
         assert!(info.is_ok(), "{name}: {info:?}");
     }
-    let lane = streams.lane_of(&changed).unwrap();
-    let held = lane.machine.with(|view| {
-        let mut held: Vec<_> = view
+    let replica = streams.replica_for(&changed).unwrap();
+    let stored = replica.machine.with(|view| {
+        let mut stored: Vec<_> = view
             .streams()
             .map(|stream| (stream.config.name.to_string(), stream.config.max_msgs))
             .collect();
-        held.sort();
-        held
+        stored.sort();
+        stored
     });
-    assert_eq!(held, [("changed".to_owned(), 7), ("created".to_owned(), -1)]);
+    assert_eq!(stored, [("changed".to_owned(), 7), ("created".to_owned(), -1)]);
     let gone = streams
         .stream_info(ACCOUNT, "deleted", &InfoOptions::default())
         .await;
@@ -166,7 +171,11 @@ async fn a_start_makes_names_and_data_agree() {
 }
 
 /// Creates and activates a consumer. Returns its ID and configuration.
-async fn create_consumer(streams: &Streams, stream: &Placed, name: &str) -> (ConsumerId, ConsumerConfig) {
+async fn create_consumer(
+    streams: &Streams,
+    stream: &StreamRecord,
+    name: &str,
+) -> (ConsumerId, ConsumerConfig) {
     let config = ConsumerConfig {
         durable: name.into(),
         ack_policy: AckPolicy::Explicit,
@@ -174,33 +183,33 @@ async fn create_consumer(streams: &Streams, stream: &Placed, name: &str) -> (Con
     };
     let created = streams.create_consumer(ACCOUNT, &stream.config.name, config, Action::Create, false);
     created.await.unwrap();
-    streams.lane_of(stream).unwrap().machine.with(|view| {
+    streams.replica_for(stream).unwrap().machine.with(|view| {
         let consumer = view.stream(stream.id).unwrap().consumer_named(name).unwrap();
         (consumer.id, (*consumer.config).clone())
     })
 }
 
 #[tokio::test]
-async fn who_knows_nothing_of_a_consumer_does_not_give_its_number_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut numbers = Vec::new();
+async fn consumer_ids_are_not_reused_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut ids = Vec::new();
     // After a restart, a node knows as little about deleted consumers' IDs as a new leader would.
     for _ in 0..2 {
-        let (storage, streams) = start(folder.path()).await;
+        let (storage, streams) = start(dir.path()).await;
         let stream = create(&streams, "S").await;
-        numbers.push(create_consumer(&streams, &stream, "c").await.0);
+        ids.push(create_consumer(&streams, &stream, "c").await.0);
         streams.delete_consumer(ACCOUNT, "S", "c").await.unwrap();
         streams.shutdown().await;
         drop(streams);
         storage.close().unwrap();
     }
-    assert_ne!(numbers[0], numbers[1]);
+    assert_ne!(ids[0], ids[1]);
 }
 
 #[tokio::test]
-async fn a_consumer_in_use_follows_a_change_that_came_another_way() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_storage, streams) = start(folder.path()).await;
+async fn active_consumer_picks_up_an_update_that_bypassed_the_engine() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_storage, streams) = start(dir.path()).await;
     let stream = create(&streams, "S").await;
     let (consumer, before) = create_consumer(&streams, &stream, "c").await;
     // Bypass the engine, as a command from a former leader does.
@@ -212,8 +221,8 @@ async fn a_consumer_in_use_follows_a_change_that_came_another_way() {
             ..before
         },
     };
-    let lane = streams.lane_of(&stream).unwrap();
-    lane.door.call(&changed).await.unwrap();
+    let replica = streams.replica_for(&stream).unwrap();
+    replica.proposals.call(&changed).await.unwrap();
     let follows = async {
         loop {
             let info = streams.consumer_info(ACCOUNT, "S", "c").await.unwrap();
@@ -223,15 +232,15 @@ async fn a_consumer_in_use_follows_a_change_that_came_another_way() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, follows).await.unwrap();
-    drop(lane);
+    tokio::time::timeout(TIMEOUT, follows).await.unwrap();
+    drop(replica);
     streams.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_conditional_update_does_not_revert_another() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_storage, streams) = start(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (_storage, streams) = start(dir.path()).await;
     let before = create(&streams, "s").await;
     let update = |max_msgs| MetaCommand::UpdateIf {
         id: before.id,
@@ -241,25 +250,25 @@ async fn a_conditional_update_does_not_revert_another() {
             ..StreamConfig::clone(&before.config)
         },
     };
-    streams.change_names(&update(7)).await.unwrap();
-    assert!(streams.change_names(&update(8)).await.is_err());
+    streams.change_metadata(&update(7)).await.unwrap();
+    assert!(streams.change_metadata(&update(8)).await.is_err());
     assert_eq!(streams.locate(ACCOUNT, "s").unwrap().0.config.max_msgs, 7);
 }
 
 #[tokio::test]
 async fn a_cancelled_deletion_cannot_commit() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_storage, streams) = start(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (_storage, streams) = start(dir.path()).await;
     create(&streams, "s").await;
     let stream = streams.find(ACCOUNT, "s").unwrap();
-    let level = streams.level_5().await.unwrap().unwrap();
-    let cancelled = streams.prepare_deletion(&stream, level).await.unwrap();
+    let format = streams.require_format_5().await.unwrap().unwrap();
+    let cancelled = streams.prepare_deletion(&stream, format).await.unwrap();
     streams.cancel_deletion(&stream).await.unwrap();
     assert_eq!(
         streams.commit_deletion(cancelled).await,
         Err(crate::Error::NotAvailable)
     );
-    let intent = streams.prepare_deletion(&stream, level).await.unwrap();
+    let intent = streams.prepare_deletion(&stream, format).await.unwrap();
     streams.commit_deletion(intent).await.unwrap();
     assert_eq!(
         streams.cancel_deletion(&stream).await,

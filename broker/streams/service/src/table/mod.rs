@@ -45,7 +45,7 @@ pub struct Table<'a> {
 }
 
 impl Schema {
-    pub fn of<'a>(self, streams: &'a Streams, account: &'a str) -> Table<'a> {
+    pub fn table<'a>(self, streams: &'a Streams, account: &'a str) -> Table<'a> {
         Table {
             streams,
             account,

@@ -8,7 +8,7 @@ use crate::{Error, GetBatch, StoredMessage};
 /// Approximate size limit of a page of [`Mode::Last`].
 const PAGE_BYTES: usize = 8 << 20;
 /// Maximum wait in [`Mode::Wait`]. A call between nodes times out after ten seconds.
-const WAIT: Duration = Duration::from_secs(5);
+const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// The kind of read. The discriminants are sent between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct Query {
     /// For [`Mode::Last`]: the state as of this sequence; 0: now.
     pub up_to: u64,
     /// Maximum number of messages; 0: a full page.
-    pub most: usize,
+    pub limit: usize,
     /// Include every write acknowledged before the read.
     pub is_fresh: bool,
 }
@@ -47,7 +47,7 @@ pub struct Page {
     /// The stream's last sequence at the start of the read.
     pub last_seq: u64,
     /// The page is incomplete: more rows follow, or rows were replaced during the read.
-    pub is_cut: bool,
+    pub has_more: bool,
 }
 
 /// Iterates over rows with one page in memory. A row replaced meanwhile may appear twice, the newer one last, but is never missed.
@@ -78,7 +78,7 @@ impl<'a> Table<'a> {
         {
             let stream = self.streams.look_up(self.account, self.schema.stream).await?;
             let request = (remote.request)(self.account, self.schema.stream, query);
-            if let Some(response) = self.streams.ask_leader(&stream, request).await? {
+            if let Some(response) = self.streams.call_leader(&stream, request).await? {
                 return (remote.response)(&response).map_err(|_| Error::NotAvailable);
             }
         }
@@ -103,7 +103,8 @@ impl<'a> Table<'a> {
         match query.mode {
             Mode::End => {}
             Mode::Wait => {
-                if let Ok(found) = tokio::time::timeout(WAIT, tail.next_or_past(query.most, query.from)).await
+                if let Ok(found) =
+                    tokio::time::timeout(MAX_WAIT, tail.next_or_past(query.limit, query.from)).await
                 {
                     page.messages = found?;
                 }
@@ -120,7 +121,7 @@ impl<'a> Table<'a> {
             multi_last: query.mode == Mode::Last,
             seq: query.from,
             up_to_seq: query.up_to,
-            batch: query.most,
+            batch: query.limit,
             ..GetBatch::default()
         };
         let mut batch = self
@@ -135,7 +136,7 @@ impl<'a> Table<'a> {
             if batch.has_gap && self.streams.is_clustered() {
                 return Err(Error::NotAvailable);
             }
-            page.is_cut = !get.multi_last && batch.lacks_some();
+            page.has_more = !get.multi_last && batch.has_pending();
             let Some(last) = found.last() else {
                 page.next = page.next.max(page.last_seq + 1);
                 return Ok(());
@@ -147,7 +148,7 @@ impl<'a> Table<'a> {
                 return Ok(());
             }
         }
-        page.is_cut = true;
+        page.has_more = true;
         Ok(())
     }
 }
@@ -161,7 +162,7 @@ impl Scan<'_> {
                 tokio::task::yield_now().await;
             }
             let page = self.table.read(&query).await?;
-            self.query = page.is_cut.then_some(Query {
+            self.query = page.has_more.then_some(Query {
                 from: page.next,
                 is_fresh: false,
                 ..query

@@ -20,7 +20,7 @@ impl Schema {
     /// Follows an account's table from the sequence `from`. From 0, the first read returns at once even if the table is empty.
     pub fn watch(self, streams: &Arc<Streams>, account: &str, from: u64) -> Result<Watch, Error> {
         let source = match streams.tail(account, self.stream, from) {
-            Err(Error::NotAvailable) if !self.of(streams, account).is_local() => {
+            Err(Error::NotAvailable) if !self.table(streams, account).is_local() => {
                 Source::Leader(Arc::downgrade(streams), account.into(), self)
             }
             tail => Source::Local(tail?),
@@ -37,19 +37,19 @@ impl Watch {
     ///
     /// # Errors
     /// As [`Tail::next`]. After [`Error::NotAvailable`], watch again from [`position`](Watch::position).
-    pub async fn next(&mut self, most: usize) -> Result<Vec<StoredMessage>, Error> {
+    pub async fn next(&mut self, limit: usize) -> Result<Vec<StoredMessage>, Error> {
         let (rows, position) = match &mut self.source {
-            Source::Local(tail) => (tail.next_or_past(most, self.position).await?, tail.position()),
+            Source::Local(tail) => (tail.next_or_past(limit, self.position).await?, tail.position()),
             Source::Leader(streams, account, schema) => {
                 let streams = streams.upgrade().ok_or(Error::NotAvailable)?;
-                let table = schema.of(&streams, account);
+                let table = schema.table(&streams, account);
                 if table.is_local() {
                     return Err(Error::NotAvailable);
                 }
                 let query = Query {
                     mode: Mode::Wait,
                     from: self.position,
-                    most,
+                    limit,
                     ..Query::default()
                 };
                 let page = table.read(&query).await?;

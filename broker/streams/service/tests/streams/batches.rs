@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::common::{ACCOUNT, Bench};
+use crate::common::{ACCOUNT, Harness};
 use mainstem_streams::{BatchEnd, Clock, Error, GetBatch, StoredMessage};
 
 /// Reads a whole batch. Returns its messages, its trailer, and the payload size of its largest piece.
-async fn read(bench: &Bench, get: &GetBatch) -> (Vec<StoredMessage>, BatchEnd, usize) {
-    let mut batch = bench.streams.get_batch(ACCOUNT, "S", get).await.unwrap();
+async fn read(harness: &Harness, get: &GetBatch) -> (Vec<StoredMessage>, BatchEnd, usize) {
+    let mut batch = harness.streams.get_batch(ACCOUNT, "S", get).await.unwrap();
     let (mut all, mut largest) = (Vec::new(), 0);
     loop {
         let piece = batch.read().await.unwrap();
@@ -25,11 +25,11 @@ fn seqs(messages: &[StoredMessage]) -> Vec<u64> {
 
 #[tokio::test]
 async fn a_batch_is_as_long_as_asked_for() {
-    let bench = Bench::new().await;
-    bench.stream("S", |_| {}).await;
-    bench.fill("S", "S.a", 2500).await;
-    bench.publish("S", "S.b", "x").await.unwrap();
-    bench.fill("S", "S.a", 2).await;
+    let harness = Harness::new().await;
+    harness.stream("S", |_| {}).await;
+    harness.fill("S", "S.a", 2500).await;
+    harness.publish("S", "S.b", "x").await.unwrap();
+    harness.fill("S", "S.a", 2).await;
     for subjects in [vec![], vec!["S.a".into()], vec!["S.*".into()]] {
         let skipped = u64::from(subjects == ["S.a".into()]);
         let get = GetBatch {
@@ -38,7 +38,7 @@ async fn a_batch_is_as_long_as_asked_for() {
             batch: 2501,
             ..GetBatch::default()
         };
-        let (messages, end, _) = read(&bench, &get).await;
+        let (messages, end, _) = read(&harness, &get).await;
         assert_eq!(messages.len(), 2501);
         assert_eq!(messages[2500].seq, 2502 + skipped);
         for (number, message) in messages.iter().enumerate() {
@@ -51,12 +51,12 @@ async fn a_batch_is_as_long_as_asked_for() {
 }
 
 #[tokio::test]
-async fn a_batch_is_read_in_pieces_and_ends_with_its_bytes() {
-    let bench = Bench::new().await;
-    bench.stream("S", |_| {}).await;
+async fn batch_is_read_in_pieces_and_stops_at_max_bytes() {
+    let harness = Harness::new().await;
+    harness.stream("S", |_| {}).await;
     let payload = "x".repeat(100_000);
     for _ in 0..40 {
-        bench.publish("S", "S.a", &payload).await.unwrap();
+        harness.publish("S", "S.a", &payload).await.unwrap();
     }
     let all = GetBatch {
         seq: 1,
@@ -64,7 +64,7 @@ async fn a_batch_is_read_in_pieces_and_ends_with_its_bytes() {
         max_bytes: usize::MAX,
         ..GetBatch::default()
     };
-    let (messages, end, largest) = read(&bench, &all).await;
+    let (messages, end, largest) = read(&harness, &all).await;
     assert_eq!((messages.len(), end.pending), (40, 0));
     assert!(largest < 1 << 20, "{largest}");
     // The message that reaches the limit is the last one.
@@ -73,29 +73,29 @@ async fn a_batch_is_read_in_pieces_and_ends_with_its_bytes() {
             max_bytes,
             ..all.clone()
         };
-        let (messages, end, _) = read(&bench, &get).await;
+        let (messages, end, _) = read(&harness, &get).await;
         assert_eq!((messages.len(), end.pending), (expected, 40 - expected as u64));
     }
 }
 
 #[tokio::test]
-async fn what_comes_while_a_batch_is_read_is_not_in_it() {
-    let bench = Bench::new().await;
-    bench.stream("S", |_| {}).await;
-    bench.fill("S", "S.a", 300).await;
+async fn batch_excludes_messages_published_while_it_is_read() {
+    let harness = Harness::new().await;
+    harness.stream("S", |_| {}).await;
+    harness.fill("S", "S.a", 300).await;
     let get = GetBatch {
         seq: 1,
         batch: 1000,
         ..GetBatch::default()
     };
-    let mut batch = bench.streams.get_batch(ACCOUNT, "S", &get).await.unwrap();
+    let mut batch = harness.streams.get_batch(ACCOUNT, "S", &get).await.unwrap();
     let mut count = batch.read().await.unwrap().len();
-    bench
+    harness
         .streams
         .delete_message(ACCOUNT, "S", 300, false)
         .await
         .unwrap();
-    bench.fill("S", "S.a", 5).await;
+    harness.fill("S", "S.a", 5).await;
     loop {
         let piece = batch.read().await.unwrap();
         if piece.is_empty() {
@@ -109,14 +109,14 @@ async fn what_comes_while_a_batch_is_read_is_not_in_it() {
 }
 
 #[tokio::test]
-async fn the_last_of_each_subject_is_as_it_was_before_a_time() {
-    let bench = Bench::new().await;
-    bench.stream("S", |_| {}).await;
+async fn multi_last_reads_the_state_before_a_time() {
+    let harness = Harness::new().await;
+    harness.stream("S", |_| {}).await;
     let mut times = Vec::new();
     for subject in ["S.a", "S.b", "S.a"] {
-        bench.clock.advance(Duration::from_secs(1));
-        times.push(bench.clock.wall_ns());
-        bench.publish("S", subject, "x").await.unwrap();
+        harness.clock.advance(Duration::from_secs(1));
+        times.push(harness.clock.wall_ns());
+        harness.publish("S", subject, "x").await.unwrap();
     }
     let up_to = |up_to_ns| GetBatch {
         subjects: vec!["S.>".into()],
@@ -132,17 +132,17 @@ async fn the_last_of_each_subject_is_as_it_was_before_a_time() {
         (times[2], vec![1, 2]),
         (times[2] + 1, vec![2, 3]),
     ] {
-        let (messages, ..) = read(&bench, &up_to(at_ns)).await;
+        let (messages, ..) = read(&harness, &up_to(at_ns)).await;
         assert_eq!(seqs(&messages), expected, "{at_ns}");
     }
 }
 
 #[tokio::test]
-async fn the_last_of_too_many_subjects_is_refused() {
-    let bench = Bench::new().await;
-    bench.stream("S", |_| {}).await;
+async fn multi_last_refuses_too_many_subjects() {
+    let harness = Harness::new().await;
+    harness.stream("S", |_| {}).await;
     for number in 0..1024 {
-        bench.send("S", &format!("S.{number}"), "x", Default::default());
+        harness.send("S", &format!("S.{number}"), "x", Default::default());
     }
     let get = GetBatch {
         subjects: vec!["S.*".into()],
@@ -150,20 +150,20 @@ async fn the_last_of_too_many_subjects_is_refused() {
         max_subjects: 1024,
         ..GetBatch::default()
     };
-    bench.publish("S", "S.0", "x").await.unwrap();
-    let (messages, end, _) = read(&bench, &get).await;
+    harness.publish("S", "S.0", "x").await.unwrap();
+    let (messages, end, _) = read(&harness, &get).await;
     assert_eq!((messages.len(), end.up_to_seq), (1024, 1025));
-    bench.publish("S", "S.more", "x").await.unwrap();
-    let refused = bench.streams.get_batch(ACCOUNT, "S", &get).await;
+    harness.publish("S", "S.more", "x").await.unwrap();
+    let refused = harness.streams.get_batch(ACCOUNT, "S", &get).await;
     assert_eq!(refused.err(), Some(Error::TooManySubjects));
 }
 
 #[tokio::test]
 async fn a_message_that_matches_several_filters_comes_once() {
-    let bench = Bench::new().await;
-    bench.stream("S", |_| {}).await;
+    let harness = Harness::new().await;
+    harness.stream("S", |_| {}).await;
     for subject in ["S.a.1", "S.b.1", "S.a.2", "S.a.1", "S.c", "S.b.1"] {
-        bench.publish("S", subject, "x").await.unwrap();
+        harness.publish("S", subject, "x").await.unwrap();
     }
     for (subjects, all, last) in [
         (
@@ -180,7 +180,7 @@ async fn a_message_that_matches_several_filters_comes_once() {
                 multi_last,
                 ..GetBatch::default()
             };
-            let (messages, end, _) = read(&bench, &get).await;
+            let (messages, end, _) = read(&harness, &get).await;
             assert_eq!((&*seqs(&messages), end.pending), (expected, 0), "{subjects:?}");
         }
     }
@@ -189,38 +189,40 @@ async fn a_message_that_matches_several_filters_comes_once() {
 #[tokio::test]
 async fn the_last_messages_of_any_number_of_subjects_are_read_piece_by_piece() {
     const SUBJECTS: u64 = 100_000;
-    let bench = Bench::new().await;
-    bench.stream("S", |config| config.max_msgs_per_subject = 1).await;
+    let harness = Harness::new().await;
+    harness
+        .stream("S", |config| config.max_msgs_per_subject = 1)
+        .await;
     for from in (0..SUBJECTS).step_by(5_000) {
         let numbers: Vec<_> = (from..from + 5_000)
-            .map(|number| bench.send("S", &format!("S.{number}"), "x", Default::default()))
+            .map(|number| harness.send("S", &format!("S.{number}"), "x", Default::default()))
             .collect();
         for number in numbers {
-            bench.outlet.outcome(number).await.unwrap();
+            harness.recorder.outcome(number).await.unwrap();
         }
     }
-    let bench = bench.restart().await;
+    let harness = harness.restart().await;
     // The subject's cached state is now newer than its stored row.
-    bench.publish("S", "S.0", "y").await.unwrap();
+    harness.publish("S", "S.0", "y").await.unwrap();
     let get = GetBatch {
         subjects: vec!["S.*".into()],
         multi_last: true,
         ..GetBatch::default()
     };
-    let mut batch = bench.streams.get_batch(ACCOUNT, "S", &get).await.unwrap();
+    let mut batch = harness.streams.get_batch(ACCOUNT, "S", &get).await.unwrap();
     // A subject that is overwritten meanwhile is skipped: its new message is past the end, and the old one is removed.
-    bench.publish("S", "S.50000", "y").await.unwrap();
-    let (mut all, mut most) = (Vec::new(), 0);
+    harness.publish("S", "S.50000", "y").await.unwrap();
+    let (mut all, mut largest) = (Vec::new(), 0);
     loop {
         let piece = batch.read().await.unwrap();
         if piece.is_empty() {
             break;
         }
-        most = most.max(piece.len());
+        largest = largest.max(piece.len());
         all.extend(seqs(&piece));
     }
     let expected = (2..=SUBJECTS + 1).filter(|seq| *seq != 50_001);
     assert!(all.into_iter().eq(expected));
-    assert!(most < 2000, "{most}");
-    bench.stop().await;
+    assert!(largest < 2000, "{largest}");
+    harness.stop().await;
 }

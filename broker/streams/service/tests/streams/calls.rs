@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mainstem_streams::Error;
 
-use crate::nodes::{three, until};
+use crate::nodes::{three_nodes, until};
 
 #[derive(prost::Message)]
 struct Add {
@@ -19,13 +19,13 @@ impl mainstem_rpc::Call for Add {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_restarts_while_a_peer_is_down_makes_format_4_calls() {
-    let (plan, mut nodes) = three().await;
-    nodes.remove(2).leave().await;
-    let restarted = plan.come_back(2, nodes.remove(1).leave().await).await;
+    let (plan, mut nodes) = three_nodes().await;
+    nodes.remove(2).shut_down().await;
+    let restarted = plan.restart(2, nodes.remove(1).shut_down().await).await;
     let (caller, callee) = (restarted.streams(), nodes.remove(0));
-    until("format 4 is active", async || caller.try_level_4().is_some()).await;
-    let level = caller.level_4().await.unwrap().unwrap();
-    assert!(caller.try_level_2().is_some());
+    until("format 4 is active", async || caller.try_format_4().is_some()).await;
+    let format = caller.require_format_4().await.unwrap().unwrap();
+    assert!(caller.try_format_2().is_some());
 
     let owner = Arc::new(40_u64);
     callee
@@ -33,15 +33,15 @@ async fn a_node_that_restarts_while_a_peer_is_down_makes_format_4_calls() {
         .serve_call(&owner, |base, add: Add| async move { Some(*base + add.value) });
     let add = Add { value: 2 };
     until("the call is answered", async || {
-        caller.call(level, 1, &add).await == Ok(42)
+        caller.call(format, 1, &add).await == Ok(42)
     })
     .await;
     for unknown in ["", "?"] {
-        assert_eq!(caller.ask_front(1, unknown.into()).await, Ok(None));
+        assert_eq!(caller.call_frontend(1, unknown.into()).await, Ok(None));
     }
-    assert_eq!(caller.call(level, 3, &add).await, Err(Error::NotAvailable));
+    assert_eq!(caller.call(format, 3, &add).await, Err(Error::NotAvailable));
     drop(owner);
-    assert_eq!(caller.call(level, 1, &add).await, Err(Error::NotAvailable));
-    restarted.leave().await;
-    callee.leave().await;
+    assert_eq!(caller.call(format, 1, &add).await, Err(Error::NotAvailable));
+    restarted.shut_down().await;
+    callee.shut_down().await;
 }

@@ -6,20 +6,22 @@ use std::time::{Duration, Instant};
 
 use mainstem_streams::command::Conditions;
 use mainstem_streams::config::StreamConfig;
-use mainstem_streams::{Ack, AckKind, Error, GetMessage, InfoOptions, Place, Placement, PullRequest, Said};
+use mainstem_streams::{
+    Ack, AckKind, ConsumerInput, Error, GetMessage, InfoOptions, LeaderLocation, LeaderPlacement, PullRequest,
+};
 
 use crate::common::ACCOUNT;
-use crate::nodes::{Node, Plan, create, known, leader, started, three, until};
+use crate::nodes::{ClusterLayout, Node, create, leader, start_nodes, three_nodes, until, wait_until_known};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_with_three_replicas_takes_publishes_through_any_node() {
-    let (_plan, nodes) = three().await;
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[1], "S", 3).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     for round in 0..10 {
         for (at, node) in nodes.iter().enumerate() {
             let stored = node
-                .bench
+                .harness
                 .publish("S", "S.a", &format!("{round} {at}"))
                 .await
                 .unwrap();
@@ -43,14 +45,14 @@ async fn a_stream_with_three_replicas_takes_publishes_through_any_node() {
         assert_eq!(info.cluster.unwrap().replicas.len(), 2);
     }
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }
 
 /// Nodes join one by one, which must be invisible to a client that creates or updates a stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_wants_replicas_at_once_waits_for_nodes_that_join() {
-    let (plan, listeners) = Plan::listeners(3);
+async fn replicated_stream_requests_wait_for_joining_nodes() {
+    let (plan, listeners) = ClusterLayout::listeners(3);
     let mut listeners = (1..).zip(listeners);
     let (id, listener) = listeners.next().unwrap();
     let first = plan.start(id, listener).await;
@@ -63,9 +65,9 @@ async fn who_wants_replicas_at_once_waits_for_nodes_that_join() {
         num_replicas: 3,
         ..info.unwrap().config
     };
-    let asked = Instant::now();
+    let started = Instant::now();
     let changed = first.streams().update_stream(ACCOUNT, config, false);
-    let replicated = first.bench.try_stream("T", |config| config.num_replicas = 3);
+    let replicated = first.harness.try_stream("T", |config| config.num_replicas = 3);
     let others = async {
         let mut others = Vec::new();
         for (id, listener) in listeners {
@@ -76,31 +78,35 @@ async fn who_wants_replicas_at_once_waits_for_nodes_that_join() {
     let (changed, replicated, others) = tokio::join!(changed, replicated, others);
     for outcome in [changed, replicated] {
         // On a busy machine, the nodes may join only after the request has timed out.
-        let is_late = asked.elapsed() > Duration::from_secs(3);
+        let is_late = started.elapsed() > Duration::from_secs(3);
         assert!(is_late || !matches!(outcome, Err(Error::NoSuitablePeers)));
     }
-    first.leave().await;
+    first.shut_down().await;
     for node in others {
-        node.leave().await;
+        node.shut_down().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_with_one_replica_takes_publishes_through_any_node() {
-    let (_plan, nodes) = three().await;
+    let (_plan, nodes) = three_nodes().await;
     for name in ["A", "B", "C"] {
         create(&nodes[2], name, 1).await;
-        known(&nodes, name).await;
+        wait_until_known(&nodes, name).await;
         for (at, node) in nodes.iter().enumerate() {
-            let stored = node.bench.publish(name, &format!("{name}.a"), "x").await.unwrap();
+            let stored = node
+                .harness
+                .publish(name, &format!("{name}.a"), "x")
+                .await
+                .unwrap();
             assert_eq!(stored.seq, at as u64 + 1);
         }
     }
     // The streams are on different nodes, and a list includes all of them.
-    let places: std::collections::BTreeSet<_> = ["A", "B", "C"]
-        .map(|name| format!("{:?}", nodes[0].streams().place(ACCOUNT, name)))
+    let locations: std::collections::BTreeSet<_> = ["A", "B", "C"]
+        .map(|name| format!("{:?}", nodes[0].streams().leader_location_by_name(ACCOUNT, name)))
         .into();
-    assert_eq!(places.len(), 3, "{places:?}");
+    assert_eq!(locations.len(), 3, "{locations:?}");
     let list = nodes[1]
         .streams()
         .stream_list(ACCOUNT, None, 0, 10)
@@ -109,48 +115,48 @@ async fn a_stream_with_one_replica_takes_publishes_through_any_node() {
     let msgs: Vec<_> = list.items.iter().map(|info| info.state.msgs).collect();
     assert_eq!(msgs, [3, 3, 3]);
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_come_back_through_any_node() {
-    let (_plan, nodes) = three().await;
+async fn refusals_are_returned_through_any_node() {
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[0], "S", 3).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     for node in &nodes {
         let conditions = Conditions {
             expected_last_seq: Some(77),
             ..Conditions::default()
         };
-        let refused = node.bench.publish_if("S", "S.a", "x", conditions).await;
+        let refused = node.harness.publish_if("S", "S.a", "x", conditions).await;
         assert_eq!(refused, Err(Error::WrongLastSequence { last: 0 }));
     }
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_goes_on_when_its_leader_is_gone() {
-    let (plan, mut nodes) = three().await;
+async fn consumer_resumes_after_its_leader_stops() {
+    let (plan, mut nodes) = three_nodes().await;
     create(&nodes[0], "S", 3).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     for number in 0..20 {
         nodes[0]
-            .bench
+            .harness
             .publish("S", "S.a", &number.to_string())
             .await
             .unwrap();
     }
     let leader = |nodes: &[Node]| {
-        nodes
-            .iter()
-            .position(|node| node.streams().place(ACCOUNT, "S") == Some(Place::Here))
+        nodes.iter().position(|node| {
+            node.streams().leader_location_by_name(ACCOUNT, "S") == Some(LeaderLocation::Local)
+        })
     };
     until("somebody leads", async || leader(&nodes).is_some()).await;
     let first = leader(&nodes).unwrap();
-    nodes[first].bench.consumer("S", "c", |_| ()).await;
+    nodes[first].harness.consumer("S", "c", |_| ()).await;
     let pull = |reply: &'static str| PullRequest {
         batch: 10,
         expires_ns: 0,
@@ -164,7 +170,7 @@ async fn a_consumer_goes_on_when_its_leader_is_gone() {
         .streams()
         .pull(ACCOUNT, "S", "c", pull("one"))
         .unwrap();
-    let got = nodes[first].bench.outlet.take(10).await;
+    let got = nodes[first].harness.recorder.take(10).await;
     for message in &got {
         let ack = Ack {
             kind: AckKind::Ack,
@@ -172,25 +178,25 @@ async fn a_consumer_goes_on_when_its_leader_is_gone() {
             consumer_seq: message.consumer_seq,
             delivered: message.delivered,
             reply: Some(format!("confirm {}", message.seq).into()),
-            asker: "".into(),
+            requester: "".into(),
         };
         nodes[first].streams().ack(ACCOUNT, "S", "c", ack).unwrap();
-        nodes[first].bench.outlet.confirmation().await;
+        nodes[first].harness.recorder.confirmation().await;
     }
     let id = first as u64 + 1;
-    let folder = nodes.remove(first).leave().await;
+    let directory = nodes.remove(first).shut_down().await;
     let mut request = pull("two");
     let got = loop {
         until("another leads", async || leader(&nodes).is_some()).await;
         let Some(second) = leader(&nodes) else { continue };
-        let (streams, outlet) = (nodes[second].streams(), &nodes[second].bench.outlet);
+        let (streams, events) = (nodes[second].streams(), &nodes[second].harness.recorder);
         streams.pull(ACCOUNT, "S", "c", request.clone()).unwrap();
         tokio::select! {
-            got = outlet.take(10) => break got,
+            got = events.take(10) => break got,
             // Leadership moved on to the preferred node. Resubmit the request, as a frontend would.
-            (_, said) = outlet.passed_on() => match said {
-                Said::Pull(passed_on) => request = passed_on,
-                Said::Ack(_) => panic!("all acknowledgements were confirmed"),
+            (_, input) = events.forwarded() => match input {
+                ConsumerInput::Pull(passed_on) => request = passed_on,
+                ConsumerInput::Ack(_) => panic!("all acknowledgements were confirmed"),
             },
         }
     };
@@ -201,9 +207,9 @@ async fn a_consumer_goes_on_when_its_leader_is_gone() {
     );
     // Publishing continues, and the restarted node catches up.
     for node in &nodes {
-        node.bench.publish("S", "S.b", "later").await.unwrap();
+        node.harness.publish("S", "S.b", "later").await.unwrap();
     }
-    let back = plan.come_back(id, folder).await;
+    let back = plan.restart(id, directory).await;
     until("it has caught up", async || {
         let last = back
             .streams()
@@ -212,23 +218,23 @@ async fn a_consumer_goes_on_when_its_leader_is_gone() {
         last.is_ok()
     })
     .await;
-    back.leave().await;
+    back.shut_down().await;
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_node_answered_all_nodes_know() {
-    let (_plan, nodes) = three().await;
+async fn acknowledged_creates_and_deletes_are_visible_on_all_nodes() {
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[0], "S", 3).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     for (at, node) in nodes.iter().enumerate() {
         let name = format!("N{at}");
-        node.bench.stream(&name, |config| config.num_replicas = 3).await;
+        node.harness.stream(&name, |config| config.num_replicas = 3).await;
         for node in &nodes {
             assert!(node.streams().find(ACCOUNT, &name).is_ok());
-            node.bench
+            node.harness
                 .publish(&name, &format!("{name}.a"), "x")
                 .await
                 .unwrap();
@@ -243,48 +249,51 @@ async fn what_one_node_answered_all_nodes_know() {
         }
     }
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_told_of_a_consumer_is_committed() {
-    let (_plan, mut nodes) = three().await;
+async fn consumer_info_reports_only_committed_acks() {
+    let (_plan, mut nodes) = three_nodes().await;
     create(&nodes[0], "S", 3).await;
-    known(&nodes, "S").await;
-    nodes[0].bench.publish("S", "S.a", "x").await.unwrap();
-    let leads = |node: &Node| node.streams().place(ACCOUNT, "S") == Some(Place::Here);
+    wait_until_known(&nodes, "S").await;
+    nodes[0].harness.publish("S", "S.a", "x").await.unwrap();
+    let leads =
+        |node: &Node| node.streams().leader_location_by_name(ACCOUNT, "S") == Some(LeaderLocation::Local);
     leader(&nodes, "S").await;
     let at = nodes.iter().position(leads);
     let node = nodes.remove(at.unwrap());
-    node.bench.consumer("S", "c", |_| ()).await;
-    node.bench.pull("S", "c", "inbox", 1);
-    let got = node.bench.outlet.take(1).await;
-    let others = nodes.into_iter().map(Node::leave);
+    node.harness.consumer("S", "c", |_| ()).await;
+    node.harness.pull("S", "c", "inbox", 1);
+    let got = node.harness.recorder.take(1).await;
+    let others = nodes.into_iter().map(Node::shut_down);
     futures_util::future::join_all(others).await;
     // Without a quorum, this acknowledgement cannot commit.
-    node.bench.ack("S", "c", &got[0], AckKind::Ack);
+    node.harness.ack("S", "c", &got[0], AckKind::Ack);
     let info = node.streams().consumer_info(ACCOUNT, "S", "c").await;
     assert_eq!(info.map(|info| info.ack_floor.stream), Err(Error::NotAvailable));
-    node.leave().await;
+    node.shut_down().await;
 }
 
 /// Publishes increasing numbers through a node in pipelined bursts, until `stop` is set. Returns the sequence and payload of
 /// each acknowledged message.
 async fn publish_until(node: &Node, publisher: usize, stop: &AtomicBool) -> Vec<(u64, String)> {
     /// Publishes in flight during a leader change may get no response.
-    const ANSWER: Duration = Duration::from_secs(2);
+    const ACK_TIMEOUT: Duration = Duration::from_secs(2);
     let (mut acknowledged, mut number) = (Vec::new(), 0);
     while !stop.load(Ordering::Relaxed) {
         let mut sent = Vec::new();
         for _ in 0..50 {
             number += 1;
             let (subject, payload) = (format!("S.{publisher}"), number.to_string());
-            let ticket = node.bench.send("S", &subject, &payload, Conditions::default());
+            let ticket = node.harness.send("S", &subject, &payload, Conditions::default());
             sent.push((ticket, payload));
         }
         for (ticket, payload) in sent {
-            if let Ok(Ok(stored)) = tokio::time::timeout(ANSWER, node.bench.outlet.outcome(ticket)).await {
+            if let Ok(Ok(stored)) =
+                tokio::time::timeout(ACK_TIMEOUT, node.harness.recorder.outcome(ticket)).await
+            {
                 acknowledged.push((stored.seq, payload));
             }
         }
@@ -293,10 +302,10 @@ async fn publish_until(node: &Node, publisher: usize, stop: &AtomicBool) -> Vec<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_publishes_stays_in_order_while_the_lead_is_handed_over() {
-    let (_plan, nodes) = three().await;
+async fn publishes_stay_ordered_across_leadership_transfers() {
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[0], "S", 3).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     let (nodes, stop) = (Arc::new(nodes), Arc::new(AtomicBool::new(false)));
     let publishers: Vec<_> = (0..3)
         .map(|at| {
@@ -304,17 +313,17 @@ async fn what_one_publishes_stays_in_order_while_the_lead_is_handed_over() {
             tokio::spawn(async move { publish_until(&nodes[at], at, &stop).await })
         })
         .collect();
-    let mut handed_over = 0;
+    let mut transfers = 0;
     until("the lead is handed over often enough", async || {
         let leads = leader(&nodes, "S").await;
-        let placement = Placement::default();
+        let placement = LeaderPlacement::default();
         let stepped = leads
             .streams()
             .controller()
             .step_down(ACCOUNT, "S", &placement)
             .await;
-        handed_over += u64::from(stepped.is_ok());
-        handed_over == 8
+        transfers += u64::from(stepped.is_ok());
+        transfers == 8
     })
     .await;
     stop.store(true, Ordering::Relaxed);
@@ -352,15 +361,15 @@ async fn what_one_publishes_stays_in_order_while_the_lead_is_handed_over() {
         last[publisher] = number;
     }
     for node in Arc::into_inner(nodes).unwrap() {
-        node.leave().await;
+        node.shut_down().await;
     }
 }
 
 /// Transfers leadership of a stream's group, and returns the former leader.
-async fn hand_over<'a>(nodes: &'a [Node], stream: &str) -> &'a Node {
+async fn transfer_leadership<'a>(nodes: &'a [Node], stream: &str) -> &'a Node {
     loop {
         let leads = leader(nodes, stream).await;
-        let placement = Placement::default();
+        let placement = LeaderPlacement::default();
         if leads
             .streams()
             .controller()
@@ -374,95 +383,95 @@ async fn hand_over<'a>(nodes: &'a [Node], stream: &str) -> &'a Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_goes_on_where_it_was_when_the_lead_is_handed_over() {
-    let (_plan, nodes) = three().await;
+async fn consumer_keeps_its_position_across_leadership_transfers() {
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[0], "S", 3).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     for number in 0..40 {
         let payload = number.to_string();
-        nodes[0].bench.publish("S", "S.a", &payload).await.unwrap();
+        nodes[0].harness.publish("S", "S.a", &payload).await.unwrap();
     }
     // A requested transfer pins leadership, so that balancing does not interfere.
-    hand_over(&nodes, "S").await;
+    transfer_leadership(&nodes, "S").await;
     let node = leader(&nodes, "S").await;
-    node.bench.consumer("S", "c", |_| ()).await;
+    node.harness.consumer("S", "c", |_| ()).await;
     let mut all = Vec::new();
     for round in 0..8 {
         let node = leader(&nodes, "S").await;
-        node.bench.pull("S", "c", "inbox", 5);
-        let got = node.bench.outlet.take(5).await;
+        node.harness.pull("S", "c", "inbox", 5);
+        let got = node.harness.recorder.take(5).await;
         all.extend(got.iter().cloned());
         let first = round * 5 + 1;
         for (seq, got) in (first..).zip(&got) {
             assert_eq!((got.seq, got.delivered), (seq, 1));
         }
-        node.bench.ack("S", "c", &got[0], AckKind::Ack);
-        let before = hand_over(&nodes, "S").await;
+        node.harness.ack("S", "c", &got[0], AckKind::Ack);
+        let before = transfer_leadership(&nodes, "S").await;
         let node = leader(&nodes, "S").await;
         for got in &got[1..4] {
-            node.bench.ack_sync("S", "c", got).await;
+            node.harness.ack_sync("S", "c", got).await;
         }
         // The former leader forwards new acknowledgements to its successor, and also those that it could not commit.
-        before.bench.ack("S", "c", &got[4], AckKind::Ack);
+        before.harness.ack("S", "c", &got[4], AckKind::Ack);
         let floor = async || {
             let info = node.streams().consumer_info(ACCOUNT, "S", "c").await;
             info.unwrap().ack_floor.stream
         };
         while floor().await != got[4].seq {
-            let (consumer, said) = before.bench.outlet.passed_on().await;
-            let Said::Ack(ack) = said else {
-                panic!("{said:?} of {consumer}")
+            let (consumer, input) = before.harness.recorder.forwarded().await;
+            let ConsumerInput::Ack(ack) = input else {
+                panic!("{input:?} of {consumer}")
             };
             // The acknowledgement may be from an earlier round.
             let got = all.iter().find(|got| got.seq == ack.stream_seq).unwrap();
-            node.bench.ack_sync("S", &consumer, got).await;
+            node.harness.ack_sync("S", &consumer, got).await;
         }
     }
     let node = leader(&nodes, "S").await;
     let info = node.streams().consumer_info(ACCOUNT, "S", "c").await.unwrap();
     assert_eq!((info.ack_floor.stream, info.num_redelivered), (40, 0));
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_may_be_delivered_once_is_delivered_however_often_the_lead_is_handed_over() {
-    let (_plan, nodes) = three().await;
+async fn leadership_transfers_lose_nothing_with_max_deliver_one() {
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[0], "S", 3).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     for number in 0..200 {
         let payload = number.to_string();
-        nodes[0].bench.publish("S", "S.a", &payload).await.unwrap();
+        nodes[0].harness.publish("S", "S.a", &payload).await.unwrap();
     }
-    hand_over(&nodes, "S").await;
+    transfer_leadership(&nodes, "S").await;
     let node = leader(&nodes, "S").await;
-    node.bench
+    node.harness
         .consumer("S", "c", |config| config.max_deliver = 1)
         .await;
     for round in 0..8 {
         let node = leader(&nodes, "S").await;
-        node.bench.pull("S", "c", "inbox", 2);
-        let got = node.bench.outlet.take(2).await;
+        node.harness.pull("S", "c", "inbox", 2);
+        let got = node.harness.recorder.take(2).await;
         let seqs: Vec<_> = got.iter().map(|got| (got.seq, got.delivered)).collect();
         assert_eq!(seqs, [(round * 2 + 1, 1), (round * 2 + 2, 1)]);
         for got in &got {
-            node.bench.ack_sync("S", "c", got).await;
+            node.harness.ack_sync("S", "c", got).await;
         }
         // The second transfer happens when the engine has barely started.
-        hand_over(&nodes, "S").await;
-        hand_over(&nodes, "S").await;
+        transfer_leadership(&nodes, "S").await;
+        transfer_leadership(&nodes, "S").await;
     }
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_a_replica_knows_who_leads_although_nobody_asks_through_it() {
-    let (_plan, nodes) = started(4).await;
+async fn idle_node_without_a_replica_tracks_the_leader() {
+    let (_plan, nodes) = start_nodes(4).await;
     create(&nodes[0], "S", 3).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     let has_replica = |node: &&Node| node.streams().has_replica(ACCOUNT, "S");
     until("three nodes have replicas", async || {
         nodes.iter().filter(has_replica).count() == 3
@@ -472,7 +481,7 @@ async fn a_node_without_a_replica_knows_who_leads_although_nobody_asks_through_i
     for _ in 0..2 {
         until("the lead is handed over", async || {
             let leads = leader(&nodes, "S").await;
-            let placement = Placement::default();
+            let placement = LeaderPlacement::default();
             leads
                 .streams()
                 .controller()
@@ -482,35 +491,37 @@ async fn a_node_without_a_replica_knows_who_leads_although_nobody_asks_through_i
         })
         .await;
         until("it is known who leads", async || {
-            let place = |node: &Node| node.streams().place(ACCOUNT, "S");
-            let leads = nodes.iter().position(|node| place(node) == Some(Place::Here));
-            leads.is_some_and(|at| place(outside) == Some(Place::There(at as u64 + 1)))
+            let place = |node: &Node| node.streams().leader_location_by_name(ACCOUNT, "S");
+            let leads = nodes
+                .iter()
+                .position(|node| place(node) == Some(LeaderLocation::Local));
+            leads.is_some_and(|at| place(outside) == Some(LeaderLocation::Remote(at as u64 + 1)))
         })
         .await;
     }
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_push_consumer_is_at_work_whoever_was_asked_for_it() {
-    let (_plan, nodes) = three().await;
+async fn push_consumer_created_through_a_follower_delivers() {
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[0], "S", 3).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     let leads = leader(&nodes, "S").await;
-    leads.bench.publish("S", "S.a", "x").await.unwrap();
+    leads.harness.publish("S", "S.a", "x").await.unwrap();
     // Use a follower, as if it had just lost leadership: its commands are forwarded to the leader.
     let other = nodes.iter().find(|node| !std::ptr::eq(*node, leads)).unwrap();
     let get = GetMessage::Seq(1);
     other.streams().get_message(ACCOUNT, "S", get).await.unwrap();
     let created = other
-        .bench
+        .harness
         .try_consumer("S", "c", |config| config.deliver_subject = "d".into());
     // A frontend would retry at the leader, which has the consumer.
     assert_eq!(created.await.err(), Some(Error::NotAvailable));
-    assert_eq!(leads.bench.outlet.take(1).await[0].to, "d");
+    assert_eq!(leads.harness.recorder.take(1).await[0].to, "d");
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use mainstem_streams::command::Conditions;
 use mainstem_streams::{AckKind, ConsumerInfo, Error, GetMessage, InfoOptions, StreamInfo};
 
-use crate::common::{ACCOUNT, Bench};
-use crate::nodes::{Node, create, known, leader, three, until};
+use crate::common::{ACCOUNT, Harness};
+use crate::nodes::{Node, create, leader, three_nodes, until, wait_until_known};
 
 /// Fetches the stream's info from its leader.
 async fn info(nodes: &[Node], stream: &str) -> Option<StreamInfo> {
@@ -22,7 +22,7 @@ async fn info(nodes: &[Node], stream: &str) -> Option<StreamInfo> {
 }
 
 /// Changes a stream's replica count.
-async fn replicate(nodes: &[Node], stream: &str, replicas: i32) {
+async fn set_replicas(nodes: &[Node], stream: &str, replicas: i32) {
     until("the update is taken", async || {
         let Some(before) = info(nodes, stream).await else {
             return false;
@@ -36,7 +36,7 @@ async fn replicate(nodes: &[Node], stream: &str, replicas: i32) {
 }
 
 /// Waits until the stream is served by a group with this many replicas.
-async fn moved(nodes: &[Node], stream: &str, replicas: i32) {
+async fn wait_for_move(nodes: &[Node], stream: &str, replicas: i32) {
     until("the stream has moved", async || {
         let has = |info: &StreamInfo| {
             info.cluster
@@ -51,13 +51,13 @@ async fn moved(nodes: &[Node], stream: &str, replicas: i32) {
 
 /// A stream's observable state.
 #[derive(Debug, PartialEq)]
-struct Seen {
+struct Observed {
     state: String,
     messages: BTreeMap<u64, (u64, String, String)>,
     consumers: Vec<String>,
 }
 
-async fn seen(nodes: &[Node], stream: &str) -> Seen {
+async fn observe(nodes: &[Node], stream: &str) -> Observed {
     let info = info(nodes, stream).await.unwrap();
     let node = leader(nodes, stream).await;
     let mut messages = BTreeMap::new();
@@ -95,16 +95,16 @@ async fn seen(nodes: &[Node], stream: &str) -> Seen {
             info.num_pending
         )
     };
-    Seen {
+    Observed {
         state: format!("{} {:?} {:?}", info.created_ns, info.state, info.deleted),
         messages,
         consumers: listed.iter().map(one).collect(),
     }
 }
 
-async fn leave_all(nodes: Vec<Node>) {
+async fn stop_all(nodes: Vec<Node>) {
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }
 
@@ -116,15 +116,15 @@ fn with_id(id: &str) -> Conditions<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_stream_is_moves_with_it() {
-    let (_plan, nodes) = three().await;
+async fn move_preserves_messages_consumers_and_message_ids() {
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[1], "S", 1).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     let node = leader(&nodes, "S").await;
-    node.bench.fill("S", "S.a", 150).await;
+    node.harness.fill("S", "S.a", 150).await;
     for number in 0..20 {
         let (subject, id) = (format!("S.b.{}", number % 7), format!("id{number}"));
-        node.bench
+        node.harness
             .publish_if("S", &subject, "x", with_id(&id))
             .await
             .unwrap();
@@ -135,46 +135,46 @@ async fn what_a_stream_is_moves_with_it() {
             .await
             .unwrap();
     }
-    node.bench.consumer("S", "c", |_| ()).await;
-    node.bench.pull("S", "c", "inbox", 20);
-    let got = node.bench.outlet.take(20).await;
+    node.harness.consumer("S", "c", |_| ()).await;
+    node.harness.pull("S", "c", "inbox", 20);
+    let got = node.harness.recorder.take(20).await;
     for message in got.iter().filter(|message| message.seq % 3 != 0) {
-        node.bench.ack_sync("S", "c", message).await;
+        node.harness.ack_sync("S", "c", message).await;
     }
-    let before = seen(&nodes, "S").await;
+    let before = observe(&nodes, "S").await;
     for replicas in [3, 1, 3] {
-        replicate(&nodes, "S", replicas).await;
-        moved(&nodes, "S", replicas).await;
-        assert_eq!(seen(&nodes, "S").await, before, "{replicas}");
+        set_replicas(&nodes, "S", replicas).await;
+        wait_for_move(&nodes, "S", replicas).await;
+        assert_eq!(observe(&nodes, "S").await, before, "{replicas}");
         // Message IDs moved too, so a duplicate is detected through any node.
         for node in &nodes {
             let again = node
-                .bench
+                .harness
                 .publish_if("S", "S.b.1", "x", with_id("id8"))
                 .await
                 .unwrap();
             assert!(again.duplicate && again.seq == 159, "{again:?}");
         }
     }
-    let stored = nodes[0].bench.publish("S", "S.a", "next").await.unwrap();
+    let stored = nodes[0].harness.publish("S", "S.a", "next").await.unwrap();
     assert_eq!(stored.seq, 171);
     let node = leader(&nodes, "S").await;
-    node.bench.pull("S", "c", "more", 200);
-    let rest = node.bench.outlet.take(146).await;
+    node.harness.pull("S", "c", "more", 200);
+    let rest = node.harness.recorder.take(146).await;
     let again: Vec<_> = rest
         .iter()
         .filter(|message| message.seq <= 21)
         .map(|message| message.seq)
         .collect();
     assert!(again.is_empty(), "{again:?}");
-    node.bench.ack("S", "c", &rest[0], AckKind::Ack);
-    leave_all(nodes).await;
+    node.harness.ack("S", "c", &rest[0], AckKind::Ack);
+    stop_all(nodes).await;
 }
 
 /// Publishes through a node until `stop` is set. Returns the acknowledged messages in order, and the longest gap between
 /// acknowledgements.
 async fn publish_until(
-    bench: &Bench,
+    harness: &Harness,
     stream: &str,
     publisher: usize,
     stop: &AtomicBool,
@@ -189,13 +189,13 @@ async fn publish_until(
                 let payload = format!("{publisher} {number}");
                 let subject = format!("{stream}.{publisher}");
                 (
-                    bench.send(stream, &subject, &payload, Conditions::default()),
+                    harness.send(stream, &subject, &payload, Conditions::default()),
                     payload,
                 )
             })
             .collect();
         for (number, payload) in sent {
-            let stored = bench.outlet.outcome(number).await;
+            let stored = harness.recorder.outcome(number).await;
             longest = longest.max(last.elapsed());
             last = Instant::now();
             match stored {
@@ -208,22 +208,26 @@ async fn publish_until(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn publishers_see_nothing_of_a_move_but_a_pause() {
-    let (_plan, nodes) = three().await;
+async fn move_only_pauses_publishers() {
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[0], "S", 1).await;
-    known(&nodes, "S").await;
-    leader(&nodes, "S").await.bench.fill("S", "S.before", 3000).await;
+    wait_until_known(&nodes, "S").await;
+    leader(&nodes, "S")
+        .await
+        .harness
+        .fill("S", "S.before", 3000)
+        .await;
     let (nodes, stop) = (Arc::new(nodes), Arc::new(AtomicBool::new(false)));
     let mut publishers = Vec::new();
     for publisher in 0..3 {
         let (nodes, stop) = (Arc::clone(&nodes), Arc::clone(&stop));
         publishers.push(tokio::spawn(async move {
-            publish_until(&nodes[publisher].bench, "S", publisher, &stop).await
+            publish_until(&nodes[publisher].harness, "S", publisher, &stop).await
         }));
     }
     for replicas in [3, 1, 3] {
-        replicate(&nodes, "S", replicas).await;
-        moved(&nodes, "S", replicas).await;
+        set_replicas(&nodes, "S", replicas).await;
+        wait_for_move(&nodes, "S", replicas).await;
     }
     stop.store(true, Ordering::Relaxed);
     let seen = {
@@ -254,29 +258,29 @@ async fn publishers_see_nothing_of_a_move_but_a_pause() {
             .unwrap();
         assert_eq!(got.payload, payload.as_bytes(), "{seq}");
     }
-    leave_all(Arc::into_inner(nodes).unwrap()).await;
+    stop_all(Arc::into_inner(nodes).unwrap()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_replicas_than_nodes_are_refused() {
-    let (_plan, nodes) = three().await;
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[0], "S", 1).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     let mut config = info(&nodes, "S").await.unwrap().config;
     config.num_replicas = 5;
     let node = leader(&nodes, "S").await;
     let refused = node.streams().update_stream(ACCOUNT, config, false).await;
     assert_eq!(refused.map(drop), Err(Error::NoSuitablePeers));
-    leave_all(nodes).await;
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_follows_a_stream_begins_anew_where_it_went() {
-    let (_plan, nodes) = three().await;
+async fn tail_ends_on_a_move_and_can_restart_in_the_new_group() {
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[0], "S", 1).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     let first = leader(&nodes, "S").await;
-    first.bench.fill("S", "S.a", 50).await;
+    first.harness.fill("S", "S.a", 50).await;
     let mut tail = first.streams().tail(ACCOUNT, "S", 1).unwrap();
     let mut next = 1;
     while next <= 50 {
@@ -285,12 +289,12 @@ async fn who_follows_a_stream_begins_anew_where_it_went() {
             next += 1;
         }
     }
-    replicate(&nodes, "S", 3).await;
+    set_replicas(&nodes, "S", 3).await;
     let ended = tokio::time::timeout(Duration::from_secs(60), tail.next(1)).await;
     assert_eq!(ended.unwrap(), Err(Error::NotAvailable));
     assert_eq!(tail.position(), 51);
-    moved(&nodes, "S", 3).await;
-    first.bench.publish("S", "S.a", "new").await.unwrap();
+    wait_for_move(&nodes, "S", 3).await;
+    first.harness.publish("S", "S.a", "new").await.unwrap();
     for node in &nodes {
         let mut tail = None;
         until("the replica is whole", async || {
@@ -302,5 +306,5 @@ async fn who_follows_a_stream_begins_anew_where_it_went() {
         assert_eq!(tail.next(1).await.unwrap()[0].payload, "50");
         assert_eq!(tail.next(1).await.unwrap()[0].payload, "new");
     }
-    leave_all(nodes).await;
+    stop_all(nodes).await;
 }

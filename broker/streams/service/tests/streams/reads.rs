@@ -6,65 +6,66 @@ use futures_util::future::join;
 use mainstem_storage::{GroupId, LogStore};
 use mainstem_streams::{GetBatch, GetMessage, InfoOptions};
 
-use crate::common::gate::Gate;
-use crate::common::{ACCOUNT, Bench};
+use crate::common::gate::GatedLog;
+use crate::common::{ACCOUNT, Harness};
 
 /// A standalone node's group for fsynced streams.
 const GROUP: GroupId = GroupId(1);
 
 /// Starts a service with a stream of old messages on two subjects, and a second stream.
-async fn bench() -> (Bench, Arc<Gate>) {
+async fn setup() -> (Harness, Arc<GatedLog>) {
     let gate = OnceLock::new();
-    let bench = Bench::simulated(|log| Arc::clone(gate.get_or_init(|| Gate::new(log))) as Arc<dyn LogStore>);
-    let bench = bench.await;
-    bench.stream("S", |config| config.allow_direct = true).await;
-    bench.stream("T", |_| {}).await;
+    let harness =
+        Harness::simulated(|log| Arc::clone(gate.get_or_init(|| GatedLog::new(log))) as Arc<dyn LogStore>);
+    let harness = harness.await;
+    harness.stream("S", |config| config.allow_direct = true).await;
+    harness.stream("T", |_| {}).await;
     for number in 1..=20 {
         let subject = if number % 4 == 0 { "S.b" } else { "S.a" };
-        bench.publish("S", subject, &number.to_string()).await.unwrap();
+        harness.publish("S", subject, &number.to_string()).await.unwrap();
     }
-    (bench, gate.into_inner().unwrap())
+    (harness, gate.into_inner().unwrap())
 }
 
 /// Runs `read`, and publishes while it is blocked on the disk. The disk is released once the publish is acknowledged.
-async fn read_and_publish<R>(bench: &Bench, gate: &Gate, read: impl Future<Output = R>) -> R {
+async fn read_and_publish<R>(harness: &Harness, gate: &GatedLog, read: impl Future<Output = R>) -> R {
     gate.close(GROUP);
     let publish = async {
-        gate.reached().await;
-        bench.publish("T", "T.a", "x").await.unwrap();
+        gate.wait_for_read().await;
+        harness.publish("T", "T.a", "x").await.unwrap();
         gate.open();
     };
     let (read, ()) = join(read, publish).await;
-    assert!(!gate.gave_up(), "the publish waited for the disk");
+    assert!(!gate.timed_out(), "the publish waited for the disk");
     read
 }
 
 #[tokio::test]
 async fn consumers_that_read_old_messages_hold_up_no_publish() {
-    let (bench, gate) = bench().await;
+    let (harness, gate) = setup().await;
     for (name, filter, seqs) in [
         ("all", "", [1, 2, 3, 4]),
         ("one", "S.b", [4, 8, 12, 16]),
         ("wild", "*.b", [4, 8, 12, 16]),
     ] {
-        bench
+        harness
             .consumer("S", name, |config| config.filter_subject = filter.into())
             .await;
         let read = async {
-            bench.pull("S", name, "inbox", 4);
-            bench.outlet.take(4).await
+            harness.pull("S", name, "inbox", 4);
+            harness.recorder.take(4).await
         };
-        let got = read_and_publish(&bench, &gate, read).await;
+        let got = read_and_publish(&harness, &gate, read).await;
         let got: Vec<_> = got.iter().map(|got| (got.seq, got.payload.clone())).collect();
         assert_eq!(got, seqs.map(|seq| (seq, seq.to_string())), "{name}");
     }
-    bench.stop().await;
+    harness.stop().await;
 }
 
 #[tokio::test]
 async fn gets_of_old_messages_hold_up_no_publish() {
-    let (bench, gate) = bench().await;
-    let streams = &bench.streams;
+    let (harness, gate) = setup().await;
+    let streams = &harness.streams;
     for get in [
         GetMessage::Seq(8),
         GetMessage::NextBySubject {
@@ -73,10 +74,10 @@ async fn gets_of_old_messages_hold_up_no_publish() {
         },
     ] {
         let read = streams.get_message(ACCOUNT, "S", get.clone());
-        let message = read_and_publish(&bench, &gate, read).await.unwrap();
+        let message = read_and_publish(&harness, &gate, read).await.unwrap();
         assert_eq!((message.seq, &message.payload[..]), (8, &b"8"[..]));
-        let read = streams.get_message_here(ACCOUNT, "S", &get);
-        let message = read_and_publish(&bench, &gate, read).await.unwrap();
+        let read = streams.get_message_local(ACCOUNT, "S", &get);
+        let message = read_and_publish(&harness, &gate, read).await.unwrap();
         assert_eq!((message.seq, &message.payload[..]), (8, &b"8"[..]));
     }
     let get = GetBatch {
@@ -88,7 +89,7 @@ async fn gets_of_old_messages_hold_up_no_publish() {
         let mut batch = streams.get_batch(ACCOUNT, "S", &get).await.unwrap();
         batch.read().await.unwrap()
     };
-    let messages = read_and_publish(&bench, &gate, read).await;
+    let messages = read_and_publish(&harness, &gate, read).await;
     assert_eq!(
         messages.iter().map(|message| message.seq).collect::<Vec<_>>(),
         [4, 8, 12]
@@ -99,5 +100,5 @@ async fn gets_of_old_messages_hold_up_no_publish() {
     };
     let info = streams.stream_info(ACCOUNT, "S", &options).await.unwrap();
     assert_eq!(info.subjects.unwrap().total, 2);
-    bench.stop().await;
+    harness.stop().await;
 }

@@ -4,11 +4,11 @@ use mainstem_streams::GetMessage;
 use mainstem_streams::config::StreamConfig;
 
 use crate::common::ACCOUNT;
-use crate::nodes::{Plan, create, known, leader, until};
+use crate::nodes::{ClusterLayout, create, leader, until, wait_until_known};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_grow_when_the_third_node_joins() {
-    let (plan, mut listeners) = Plan::listeners(3);
+    let (plan, mut listeners) = ClusterLayout::listeners(3);
     let mut nodes = Vec::new();
     for id in [1, 2] {
         nodes.push(plan.start(id, listeners.remove(0)).await);
@@ -23,13 +23,13 @@ async fn streams_grow_when_the_third_node_joins() {
         ..StreamConfig::default()
     };
     streams.create_stream(ACCOUNT, topic("old"), false).await.unwrap();
-    streams.provide(ACCOUNT, &topic("new")).await.unwrap();
-    nodes[0].bench.publish("new", "new", "kept").await.unwrap();
+    streams.get_or_create(ACCOUNT, &topic("new")).await.unwrap();
+    nodes[0].harness.publish("new", "new", "kept").await.unwrap();
 
     // An operator's count is final. Other updates, even without the metadata, keep the wanted one.
     create(&nodes[0], "$QUEUE_reduced", 2).await;
     for name in ["$QUEUE_reduced", "new"] {
-        known(&nodes, name).await;
+        wait_until_known(&nodes, name).await;
         let leader = leader(&nodes, name).await.streams();
         let mut config = StreamConfig::clone(&leader.config(ACCOUNT, name).unwrap());
         config.num_replicas = 1;
@@ -69,6 +69,6 @@ async fn streams_grow_when_the_third_node_joins() {
     .await;
     drop(streams);
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }

@@ -6,7 +6,7 @@ use mainstem_record::Origin;
 use mainstem_streams::Error;
 use mainstem_streams::table::{Expected, Schema};
 
-use crate::common::{ACCOUNT, Bench};
+use crate::common::{ACCOUNT, Harness};
 
 const SCHEMA: Schema = Schema {
     stream: "T",
@@ -16,10 +16,12 @@ const SCHEMA: Schema = Schema {
 
 #[tokio::test]
 async fn writes_are_conditional_and_watched() {
-    let bench = Bench::new().await;
-    bench.stream("T", |config| config.max_msgs_per_subject = 1).await;
-    let table = SCHEMA.of(&bench.streams, ACCOUNT);
-    let mut watch = SCHEMA.watch(&bench.streams, ACCOUNT, 0).unwrap();
+    let harness = Harness::new().await;
+    harness
+        .stream("T", |config| config.max_msgs_per_subject = 1)
+        .await;
+    let table = SCHEMA.table(&harness.streams, ACCOUNT);
+    let mut watch = SCHEMA.watch(&harness.streams, ACCOUNT, 0).unwrap();
     assert_eq!(watch.next(10).await, Ok(vec![]));
     assert_eq!(
         table.compare_and_set("T.a", b"", b"1", Expected::Row(0)).await,
@@ -41,14 +43,16 @@ async fn writes_are_conditional_and_watched() {
     assert_eq!(table.purge("T.*").await, Ok(1));
     assert_eq!(table.get("T.a").await, Ok(None));
     assert_eq!((watch.next(10).await, watch.position()), (Ok(vec![]), 3));
-    bench.stop().await;
+    harness.stop().await;
 }
 
 #[tokio::test]
 async fn a_scan_finds_a_row_that_is_replaced_meanwhile() {
-    let bench = Bench::new().await;
-    bench.stream("T", |config| config.max_msgs_per_subject = 1).await;
-    let table = SCHEMA.of(&bench.streams, ACCOUNT);
+    let harness = Harness::new().await;
+    harness
+        .stream("T", |config| config.max_msgs_per_subject = 1)
+        .await;
+    let table = SCHEMA.table(&harness.streams, ACCOUNT);
     let put = async |key: u32| {
         table
             .compare_and_set(&format!("T.{key}"), b"", b"old", Expected::Row(0))
@@ -69,5 +73,5 @@ async fn a_scan_finds_a_row_that_is_replaced_meanwhile() {
     }
     assert_eq!(rows.len(), 600);
     assert_eq!(rows[&b"T.400"[..]], "new");
-    bench.stop().await;
+    harness.stop().await;
 }

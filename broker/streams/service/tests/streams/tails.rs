@@ -5,21 +5,21 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join;
 use mainstem_storage::{GroupId, LogStore};
-use mainstem_streams::{Error, Place, StoredMessage, Tail};
+use mainstem_streams::{Error, LeaderLocation, StoredMessage, Tail};
 
-use crate::common::gate::Gate;
-use crate::common::{ACCOUNT, Bench};
-use crate::nodes::{create, known, leader, three, until};
+use crate::common::gate::GatedLog;
+use crate::common::{ACCOUNT, Harness};
+use crate::nodes::{create, leader, three_nodes, until, wait_until_known};
 
 /// A standalone node's group for fsynced streams.
 const GROUP: GroupId = GroupId(1);
 
 /// Timeout for an expected message.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads the next messages. A lost wake-up fails the test with a timeout.
-async fn next(tail: &mut Tail, most: usize) -> Result<Vec<StoredMessage>, Error> {
-    tokio::time::timeout(PATIENCE, tail.next(most)).await.unwrap()
+async fn next(tail: &mut Tail, limit: usize) -> Result<Vec<StoredMessage>, Error> {
+    tokio::time::timeout(TIMEOUT, tail.next(limit)).await.unwrap()
 }
 
 fn seqs(messages: &[StoredMessage]) -> Vec<u64> {
@@ -36,18 +36,18 @@ async fn take(tail: &mut Tail, count: usize) -> Vec<StoredMessage> {
 }
 
 #[tokio::test]
-async fn a_tail_gives_what_is_there_and_then_what_comes() {
-    let bench = Bench::new().await;
-    bench.stream("S", |_| {}).await;
-    bench.fill("S", "S.a", 10).await;
+async fn tail_reads_stored_messages_then_new_ones() {
+    let harness = Harness::new().await;
+    harness.stream("S", |_| {}).await;
+    harness.fill("S", "S.a", 10).await;
     for seq in [4, 5, 10] {
-        bench
+        harness
             .streams
             .delete_message(ACCOUNT, "S", seq, false)
             .await
             .unwrap();
     }
-    let mut tail = bench.streams.tail(ACCOUNT, "S", 2).unwrap();
+    let mut tail = harness.streams.tail(ACCOUNT, "S", 2).unwrap();
     assert_eq!((tail.position(), tail.last_seq()), (2, 10));
     let first = next(&mut tail, 3).await.unwrap();
     assert_eq!(seqs(&first), [2, 3, 6]);
@@ -58,58 +58,58 @@ async fn a_tail_gives_what_is_there_and_then_what_comes() {
     let waited = tokio::time::timeout(Duration::from_millis(5), tail.next(9)).await;
     assert!(waited.is_err());
     assert_eq!(tail.position(), 11);
-    let (got, stored) = join(next(&mut tail, 9), bench.publish("S", "S.b", "new")).await;
+    let (got, stored) = join(next(&mut tail, 9), harness.publish("S", "S.b", "new")).await;
     assert_eq!((seqs(&got.unwrap()), stored.unwrap().seq), (vec![11], 11));
     // A tail that starts past the end waits for exactly that sequence.
-    let mut ahead = bench.streams.tail(ACCOUNT, "S", 14).unwrap();
-    let (got, ()) = join(next(&mut ahead, 9), bench.fill("S", "S.a", 3)).await;
+    let mut ahead = harness.streams.tail(ACCOUNT, "S", 14).unwrap();
+    let (got, ()) = join(next(&mut ahead, 9), harness.fill("S", "S.a", 3)).await;
     assert_eq!(seqs(&got.unwrap()), [14]);
-    bench.stop().await;
+    harness.stop().await;
 }
 
 /// Sends one message at a time, each after the previous one was read, so that every read needs a wake-up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_message_wakes_those_who_wait_for_it() {
-    let bench = Bench::new().await;
-    bench.stream("S", |_| {}).await;
-    bench.stream("T", |_| {}).await;
+async fn each_message_wakes_all_tails() {
+    let harness = Harness::new().await;
+    harness.stream("S", |_| {}).await;
+    harness.stream("T", |_| {}).await;
     let mut tails = Vec::new();
     for _ in 0..3 {
-        tails.push(bench.streams.tail(ACCOUNT, "S", 1).unwrap());
+        tails.push(harness.streams.tail(ACCOUNT, "S", 1).unwrap());
     }
     for seq in 1..=1000 {
-        bench.send("T", "T.a", "x", Default::default());
-        bench.send("S", "S.a", "x", Default::default());
+        harness.send("T", "T.a", "x", Default::default());
+        harness.send("S", "S.a", "x", Default::default());
         for tail in &mut tails {
             assert_eq!(seqs(&next(tail, 9).await.unwrap()), [seq]);
         }
         // Also cover going from no watchers to one.
         if seq % 10 == 0 {
             tails.clear();
-            bench.publish("T", "T.a", "x").await.unwrap();
-            tails.push(bench.streams.tail(ACCOUNT, "S", seq + 1).unwrap());
+            harness.publish("T", "T.a", "x").await.unwrap();
+            tails.push(harness.streams.tail(ACCOUNT, "S", seq + 1).unwrap());
         }
     }
-    bench.stop().await;
+    harness.stop().await;
 }
 
 #[tokio::test]
-async fn a_tail_says_why_it_ends() {
-    let bench = Bench::new().await;
+async fn tail_distinguishes_deletion_from_shutdown() {
+    let harness = Harness::new().await;
     for name in ["S", "T"] {
-        bench.stream(name, |_| {}).await;
+        harness.stream(name, |_| {}).await;
     }
     assert_eq!(
-        bench.streams.tail(ACCOUNT, "U", 1).err(),
+        harness.streams.tail(ACCOUNT, "U", 1).err(),
         Some(Error::StreamNotFound)
     );
-    let mut deleted = bench.streams.tail(ACCOUNT, "S", 1).unwrap();
-    let mut stopped = bench.streams.tail(ACCOUNT, "T", 1).unwrap();
-    let (ended, done) = join(next(&mut deleted, 1), bench.streams.delete_stream(ACCOUNT, "S")).await;
+    let mut deleted = harness.streams.tail(ACCOUNT, "S", 1).unwrap();
+    let mut stopped = harness.streams.tail(ACCOUNT, "T", 1).unwrap();
+    let (ended, done) = join(next(&mut deleted, 1), harness.streams.delete_stream(ACCOUNT, "S")).await;
     assert_eq!((ended, done), (Err(Error::StreamNotFound), Ok(())));
     assert_eq!(next(&mut deleted, 1).await, Err(Error::StreamNotFound));
-    let streams = Arc::clone(&bench.streams);
-    let (ended, ()) = join(next(&mut stopped, 1), bench.stop()).await;
+    let streams = Arc::clone(&harness.streams);
+    let (ended, ()) = join(next(&mut stopped, 1), harness.stop()).await;
     assert_eq!(ended, Err(Error::NotAvailable));
     assert_eq!(next(&mut stopped, 1).await, Err(Error::NotAvailable));
     assert_eq!(streams.tail(ACCOUNT, "T", 1).err(), Some(Error::NotAvailable));
@@ -118,34 +118,35 @@ async fn a_tail_says_why_it_ends() {
 #[tokio::test]
 async fn a_tail_that_reads_old_messages_holds_up_no_publish() {
     let gate = OnceLock::new();
-    let bench = Bench::simulated(|log| Arc::clone(gate.get_or_init(|| Gate::new(log))) as Arc<dyn LogStore>);
-    let bench = bench.await;
+    let harness =
+        Harness::simulated(|log| Arc::clone(gate.get_or_init(|| GatedLog::new(log))) as Arc<dyn LogStore>);
+    let harness = harness.await;
     let gate = gate.get().unwrap();
-    bench.stream("S", |_| {}).await;
-    bench.stream("T", |_| {}).await;
+    harness.stream("S", |_| {}).await;
+    harness.stream("T", |_| {}).await;
     for _ in 0..20 {
-        bench.publish("S", "S.a", &"x".repeat(60_000)).await.unwrap();
+        harness.publish("S", "S.a", &"x".repeat(60_000)).await.unwrap();
     }
-    let mut tail = bench.streams.tail(ACCOUNT, "S", 1).unwrap();
+    let mut tail = harness.streams.tail(ACCOUNT, "S", 1).unwrap();
     gate.close(GROUP);
     let publish = async {
-        gate.reached().await;
-        bench.publish("T", "T.a", "x").await.unwrap();
+        gate.wait_for_read().await;
+        harness.publish("T", "T.a", "x").await.unwrap();
         gate.open();
     };
     let (read, ()) = join(next(&mut tail, 100), publish).await;
-    assert!(!gate.gave_up(), "the publish waited for the disk");
+    assert!(!gate.timed_out(), "the publish waited for the disk");
     // One read covers 512 KiB of entries.
     assert_eq!(seqs(&read.unwrap()), (1..=9).collect::<Vec<_>>());
     assert_eq!(seqs(&take(&mut tail, 11).await), (10..=20).collect::<Vec<_>>());
-    bench.stop().await;
+    harness.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_replica_gives_all_messages_in_order() {
-    let (_plan, nodes) = three().await;
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[0], "S", 3).await;
-    known(&nodes, "S").await;
+    wait_until_known(&nodes, "S").await;
     until("all have whole replicas", async || {
         nodes
             .iter()
@@ -160,7 +161,7 @@ async fn each_replica_gives_all_messages_in_order() {
     let mut took = [const { Vec::new() }; 3];
     for seq in 1..=100 {
         let began = Instant::now();
-        leads.bench.send("S", "S.a", "x", Default::default());
+        leads.harness.send("S", "S.a", "x", Default::default());
         let one = |at: usize, mut tail: Tail| async move {
             let got = next(&mut tail, 9).await.unwrap();
             (at, seqs(&got), began.elapsed(), tail)
@@ -179,10 +180,10 @@ async fn each_replica_gives_all_messages_in_order() {
     }
     for (node, mut took) in nodes.iter().zip(took) {
         took.sort();
-        let leads = node.streams().place(ACCOUNT, "S") == Some(Place::Here);
+        let leads = node.streams().leader_location_by_name(ACCOUNT, "S") == Some(LeaderLocation::Local);
         println!("leads: {leads}, median {:?}, 90% {:?}", took[50], took[90]);
     }
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }

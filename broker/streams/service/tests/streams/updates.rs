@@ -3,20 +3,20 @@
 use mainstem_streams::config::StreamConfig;
 
 use crate::common::ACCOUNT;
-use crate::nodes::{create, known, three};
+use crate::nodes::{create, three_nodes, wait_until_known};
 
 /// Many updates are needed, because a response only rarely overtakes the local replica.
 const UPDATES: u64 = 300;
 
 /// Updating through a follower simulates a leader that was deposed during the request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_update_is_answered_with_what_it_made_through_any_node() {
-    let (_plan, nodes) = three().await;
+async fn update_response_reflects_the_update_on_any_node() {
+    let (_plan, nodes) = three_nodes().await;
     create(&nodes[0], "S", 3).await;
-    known(&nodes, "S").await;
-    nodes[0].bench.fill("S", "S.a", UPDATES).await;
+    wait_until_known(&nodes, "S").await;
+    nodes[0].harness.fill("S", "S.a", UPDATES).await;
     nodes[0].streams().catch_up(ACCOUNT, "S").await.unwrap();
-    let config = nodes[0].bench.info("S").await.config;
+    let config = nodes[0].harness.info("S").await.config;
     for (left, node) in (1..UPDATES).rev().zip(nodes.iter().cycle()) {
         let config = StreamConfig {
             max_msgs: left.cast_signed(),
@@ -30,6 +30,6 @@ async fn an_update_is_answered_with_what_it_made_through_any_node() {
         );
     }
     for node in nodes {
-        node.leave().await;
+        node.shut_down().await;
     }
 }

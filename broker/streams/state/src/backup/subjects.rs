@@ -14,7 +14,7 @@ pub fn may_export(reader: &Reader, command: &[u8]) -> bool {
         Record::Reference(_) => false,
     };
     match Decoded::decode(command) {
-        Ok(Decoded::TakeIn(_, taken)) => may_read(taken.record),
+        Ok(Decoded::MovedMessage(_, taken)) => may_read(taken.record),
         Ok(Decoded::Other(command)) => match *command {
             // A copy that waits to be republished can outlive its message. Sequence 0 holds only totals.
             Command::Moving {

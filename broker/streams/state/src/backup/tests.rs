@@ -3,7 +3,7 @@ use mainstem_rpc::Message as _;
 use mainstem_rpc::backup::ManifestEntry;
 
 use super::{BackupError, Encoder, Header, Kind, Verifier};
-use crate::command::{Command, Step, StreamId, Summary, TakeIn};
+use crate::command::{Command, MovedMessage, Step, StreamId, Summary};
 use crate::config::StreamConfig;
 
 const STREAM: StreamId = StreamId(7);
@@ -30,8 +30,8 @@ fn message(stream: StreamId, seq: u64, subject: &[u8]) -> Vec<u8> {
         }),
         Vec::new(),
     );
-    TakeIn {
-        number: 0,
+    MovedMessage {
+        move_id: 0,
         seq,
         timestamp_ns: 1,
         record,
@@ -70,7 +70,7 @@ fn archive(command: Vec<u8>) -> Vec<u8> {
         .encode_to_vec(),
     );
     for command in [
-        step(Step::Arrive {
+        step(Step::Prepare {
             account: "A".into(),
             created_ns: 1,
             first_seq: 1,
@@ -79,7 +79,7 @@ fn archive(command: Vec<u8>) -> Vec<u8> {
         message(STREAM, 1, b"a"),
         command,
         step(Step::Skip { up_to: 2 }),
-        step(Step::Settle {
+        step(Step::Verify {
             summary: Summary {
                 last_seq: 2,
                 ..Summary::default()
@@ -136,8 +136,8 @@ fn valid_checksums_do_not_admit_invalid_commands() {
         message(STREAM, 2, b"b 1 0\r\n"),
         encoded(&Command::DeleteStream { stream: STREAM }),
         step(Step::CutOver),
-        step(Step::Ledger { row: Box::new([1]) }),
-        step(Step::Gone {
+        step(Step::TransactionState { row: Box::new([1]) }),
+        step(Step::Deleted {
             first_seq: 0,
             ranges: vec![(1, 9)],
         }),

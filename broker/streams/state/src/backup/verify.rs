@@ -12,12 +12,12 @@ use mainstem_rpc::backup::ManifestEntry;
 use super::BackupError::Damaged;
 use super::framing::Decoder;
 use super::{BackupError, Header, Kind, ensure};
-use crate::command::{Command, Decoded, Step, StreamId, TakeIn};
+use crate::command::{Command, Decoded, MovedMessage, Step, StreamId};
 use crate::config::{MAX_SEQ, StreamConfig};
 use crate::keys::consumer::ConsumerRow;
-use crate::keys::ledger::Ledger;
+use crate::keys::transaction_state::TransactionState;
 use crate::keys::writer::WriterRow;
-use crate::meta::{Moves, Placed};
+use crate::meta::{Moves, StreamRecord};
 
 /// Decoding a row takes several times its size.
 const MAX_ROW_BYTES: usize = 32 << 20;
@@ -25,9 +25,9 @@ const MAX_ROW_BYTES: usize = 32 << 20;
 pub enum Item<'a> {
     Header(Header),
     /// A manifest entry, not yet assigned to a group.
-    Stream(Placed),
+    Stream(StreamRecord),
     Message {
-        taken: TakeIn<'a>,
+        message: MovedMessage<'a>,
         subject: &'a [u8],
         headers: &'a [u8],
     },
@@ -94,7 +94,7 @@ impl Verifier {
             match (kind, contents.header) {
                 (Kind::Header, None) => return contents.start(&self.record).map(Some),
                 (Kind::Manifest, Some(header)) if !has_manifest => {
-                    return contents.list(&header, &self.record).map(Some);
+                    return contents.manifest_entry(&header, &self.record).map(Some);
                 }
                 (Kind::Command, _) if has_manifest => return contents.command(&self.record).map(Some),
                 (Kind::Digest, _) if has_manifest && contents.expected.is_empty() => {
@@ -110,7 +110,7 @@ impl Verifier {
 impl Contents {
     fn start(&mut self, record: &[u8]) -> Result<Item<'static>, BackupError> {
         let header = Header::decode(record).map_err(|_| Damaged("invalid header"))?;
-        if header.format > crate::level::LEVEL {
+        if header.format > crate::format_version::FORMAT_VERSION {
             return Err(BackupError::TooNew(header.format));
         }
         ensure(
@@ -121,7 +121,7 @@ impl Contents {
         Ok(Item::Header(header))
     }
 
-    fn list(&mut self, header: &Header, record: &[u8]) -> Result<Item<'static>, BackupError> {
+    fn manifest_entry(&mut self, header: &Header, record: &[u8]) -> Result<Item<'static>, BackupError> {
         const INVALID: &str = "invalid manifest";
         ensure(record.len() <= MAX_ROW_BYTES, INVALID)?;
         let entry = ManifestEntry::decode(record).map_err(|_| Damaged(INVALID))?;
@@ -129,7 +129,9 @@ impl Contents {
             .map_err(|_| Damaged(INVALID))?;
         let previous = self.expected.back().map_or(0, |id| id.0);
         ensure(
-            previous < entry.id && entry.id < header.next_stream_id && is_subject(config.name.as_bytes()),
+            previous < entry.id
+                && entry.id < header.next_stream_id
+                && is_safe_subject(config.name.as_bytes()),
             INVALID,
         )?;
         ensure(
@@ -137,7 +139,7 @@ impl Contents {
             INVALID,
         )?;
         self.expected.push_back(StreamId(entry.id));
-        Ok(Item::Stream(Placed {
+        Ok(Item::Stream(StreamRecord {
             id: StreamId(entry.id),
             account: entry.account.into(),
             group: 0,
@@ -149,12 +151,12 @@ impl Contents {
 
     fn command<'a>(&mut self, record: &'a [u8]) -> Result<Item<'a>, BackupError> {
         ensure(
-            record.len() <= MAX_ROW_BYTES || TakeIn::is_command(record),
+            record.len() <= MAX_ROW_BYTES || MovedMessage::is_command(record),
             "a record is too large",
         )?;
         let expected = self.expected.front().copied();
         match Decoded::decode(record) {
-            Ok(Decoded::TakeIn(stream, taken)) if Some(stream) == expected => self.message(taken),
+            Ok(Decoded::MovedMessage(stream, message)) if Some(stream) == expected => self.message(message),
             Ok(Decoded::Other(command)) => match *command {
                 Command::Moving { stream, step, .. } if Some(stream) == expected => {
                     ensure(self.accepts(&step), "invalid stream state")?;
@@ -166,22 +168,22 @@ impl Contents {
         }
     }
 
-    fn message<'a>(&mut self, taken: TakeIn<'a>) -> Result<Item<'a>, BackupError> {
-        let (subject, headers) = match taken.record {
+    fn message<'a>(&mut self, moved: MovedMessage<'a>) -> Result<Item<'a>, BackupError> {
+        let (subject, headers) = match moved.record {
             Record::Native(native) => (native.subject, native.headers),
-            Record::Batch(batch) if batch.first_bytes() <= i32::MAX as usize => (batch.subject, &[][..]),
+            Record::Batch(batch) if batch.original_bytes() <= i32::MAX as usize => (batch.subject, &[][..]),
             _ => return Err(Damaged("invalid message")),
         };
-        let count = u64::from(taken.record.messages());
+        let count = u64::from(moved.record.messages());
         ensure(
-            self.last_seq.is_some_and(|last| last < taken.seq) && taken.seq <= MAX_SEQ - count,
+            self.last_seq.is_some_and(|last| last < moved.seq) && moved.seq <= MAX_SEQ - count,
             "messages are out of order",
         )?;
-        ensure(is_subject(subject), "invalid subject")?;
-        self.last_seq = Some(taken.seq + count - 1);
+        ensure(is_safe_subject(subject), "invalid subject")?;
+        self.last_seq = Some(moved.seq + count - 1);
         self.messages = self.messages.saturating_add(count);
         Ok(Item::Message {
-            taken,
+            message: moved,
             subject,
             headers,
         })
@@ -189,7 +191,7 @@ impl Contents {
 
     fn accepts(&mut self, step: &Step) -> bool {
         match (step, self.last_seq) {
-            (Step::Arrive { first_seq, .. }, None) => {
+            (Step::Prepare { first_seq, .. }, None) => {
                 self.last_seq = first_seq.checked_sub(1);
                 (1..=MAX_SEQ + 1).contains(first_seq)
             }
@@ -197,21 +199,21 @@ impl Contents {
                 self.last_seq = Some(*up_to);
                 (last..=MAX_SEQ).contains(up_to)
             }
-            (Step::Gone { first_seq: 0, ranges }, Some(last)) => {
+            (Step::Deleted { first_seq: 0, ranges }, Some(last)) => {
                 ranges.iter().all(|(from, to)| from <= to && *to <= last)
             }
             (
-                Step::Ids { .. } | Step::Mark { .. } | Step::Outbox { .. } | Step::Schedules { .. },
+                Step::MsgIds { .. } | Step::Mark { .. } | Step::Outbox { .. } | Step::Schedules { .. },
                 Some(_),
             ) => true,
             (Step::Consumer { consumer, row }, Some(_)) => {
                 consumer.0 <= MAX_SEQ && ConsumerRow::decode(row).is_ok()
             }
             (Step::Writer { row, .. }, Some(_)) => WriterRow::decode(row).is_ok(),
-            (Step::Ledger { row }, Some(last)) => {
-                Ledger::decode(row).is_ok_and(|ledger| is_within(&ledger, last))
+            (Step::TransactionState { row }, Some(last)) => {
+                TransactionState::decode(row).is_ok_and(|state| is_consistent(&state, last))
             }
-            (Step::Settle { summary, .. }, Some(last)) => {
+            (Step::Verify { summary, .. }, Some(last)) => {
                 self.last_seq = None;
                 self.expected.pop_front();
                 summary.last_seq == last
@@ -222,16 +224,16 @@ impl Contents {
 }
 
 /// Whether the subject is safe to write into a protocol line, where it is not escaped.
-fn is_subject(subject: &[u8]) -> bool {
+fn is_safe_subject(subject: &[u8]) -> bool {
     !subject.is_empty() && !subject.iter().any(|byte| matches!(byte, b' ' | b'\t' | b'\n'))
 }
 
-fn is_within(ledger: &Ledger, last_seq: u64) -> bool {
-    let mut ranges = ledger.open.values().flat_map(|open| &open.ranges);
-    (1..=last_seq + 1).contains(&ledger.start_seq)
+fn is_consistent(state: &TransactionState, last_seq: u64) -> bool {
+    let mut ranges = state.open.values().flat_map(|open| &open.ranges);
+    (1..=last_seq + 1).contains(&state.start_seq)
         && ranges.all(|(from, to)| (1..=*to).contains(from) && *to <= last_seq)
-        && ledger.periods.is_sorted_by_key(|period| period.first_seq)
-        && ledger
+        && state.periods.is_sorted_by_key(|period| period.first_seq)
+        && state
             .periods
             .last()
             .is_none_or(|period| period.first_seq <= last_seq + 1)

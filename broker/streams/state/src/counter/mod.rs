@@ -109,7 +109,7 @@ pub fn resolve(machine: &GroupMachine, data: &[u8]) -> Result<Resolved, Error> {
             }
             Ok(Decoded::Share(stream, share)) => {
                 let publish = share
-                    .publish(ordinal, |at| entry.command(at))
+                    .resolve(ordinal, |at| entry.command(at))
                     .map_err(|_| Error::BadRequest)?;
                 if streams.contains(&stream) {
                     resolver.push(stream, &publish);
@@ -136,13 +136,13 @@ pub fn resolve(machine: &GroupMachine, data: &[u8]) -> Result<Resolved, Error> {
 }
 
 /// The basis and value of a subject's last message. The value is `None` if that message is not a valid counter.
-type Last = (Basis, Option<Value>);
+type LastValue = (Basis, Option<Value>);
 
 struct Resolver<'a> {
     machine: &'a GroupMachine,
     out: EntryBuilder,
     max_bytes: usize,
-    values: HashMap<(StreamId, &'a [u8]), Last>,
+    values: HashMap<(StreamId, &'a [u8]), LastValue>,
     ids: HashSet<(StreamId, &'a [u8])>,
     totals: HashMap<usize, Box<str>>,
 }
@@ -177,10 +177,11 @@ impl<'a> Resolver<'a> {
             return write(None, empty);
         };
         let value = last.1.clone().ok_or(CounterRefusal::Broken);
-        let (value, headers) = match value.and_then(|value| value.after(&native, &publish.conditions)) {
-            Ok(next) => next,
-            Err(refusal) => return write(Some(Basis::Invalid(refusal)), empty),
-        };
+        let (value, headers) =
+            match value.and_then(|value| value.apply_increment(&native, &publish.conditions)) {
+                Ok(next) => next,
+                Err(refusal) => return write(Some(Basis::Invalid(refusal)), empty),
+            };
         let (basis, total, id) = (last.0, value.total.to_string(), publish.conditions.msg_id);
         let payload = format!(r#"{{"val":"{total}"}}"#);
         if id.is_empty() || self.ids.insert((stream, id)) {
@@ -201,8 +202,11 @@ impl<'a> Resolver<'a> {
 }
 
 /// Loads a subject's last message. `None` if it cannot be read now.
-fn load(machine: &GroupMachine, stream: StreamId, subject: &[u8]) -> Option<Last> {
-    let Some(position) = machine.look(|view| view.last_of_subject(stream, subject)).ok()? else {
+fn load(machine: &GroupMachine, stream: StreamId, subject: &[u8]) -> Option<LastValue> {
+    let Some(position) = machine
+        .lookup(|view| view.last_of_subject(stream, subject))
+        .ok()?
+    else {
         return Some((Basis::Seq(0), Some(Value::default())));
     };
     let message = machine

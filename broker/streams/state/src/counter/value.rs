@@ -42,7 +42,7 @@ impl Value {
     }
 
     /// Applies an increment. Returns the new value and the headers to store with it.
-    pub(super) fn after(
+    pub(super) fn apply_increment(
         mut self,
         message: &Native<'_>,
         conditions: &Conditions<'_>,

@@ -2,13 +2,13 @@
 
 use mainstem_record::Writer;
 
-use super::{InvalidRow, Kind, number_at_end, of_kind, read_value, value, with_number};
+use super::{InvalidRow, Kind, kind_prefix, new_value, number_at_end, read_value, with_number};
 
 /// Log entries per bucket.
 pub(crate) const ENTRIES: u64 = 64;
 
 pub(crate) fn key(group: u32, bucket: u64) -> Vec<u8> {
-    with_number(of_kind(group, Kind::Bucket), bucket)
+    with_number(kind_prefix(group, Kind::Bucket), bucket)
 }
 
 pub(crate) fn bucket_of(key: &[u8]) -> Option<u64> {
@@ -16,7 +16,7 @@ pub(crate) fn bucket_of(key: &[u8]) -> Option<u64> {
 }
 
 pub(crate) fn encode(bytes: u64) -> Vec<u8> {
-    let mut out = value();
+    let mut out = new_value();
     out.put_varint(bytes);
     out
 }

@@ -3,7 +3,7 @@
 use mainstem_record::Writer;
 
 use super::{
-    InvalidRow, Kind, STREAM_PREFIX_BYTES, number_at_end, of_stream, read_value, value, with_number,
+    InvalidRow, Kind, STREAM_PREFIX_BYTES, new_value, number_at_end, read_value, stream_prefix, with_number,
 };
 use crate::command::{ConsumerId, Pending, SeqPair, StreamId};
 use crate::config::ConsumerConfig;
@@ -15,12 +15,12 @@ pub struct ConsumerRow {
     pub ack_floor: SeqPair,
     pub reserved: u64,
     pub pending: Vec<Pending>,
-    pub given_up: Vec<u64>,
+    pub abandoned: Vec<u64>,
     pub config: ConsumerConfig,
 }
 
 pub fn key(group: u32, stream: StreamId, consumer: ConsumerId) -> Vec<u8> {
-    with_number(of_stream(group, Kind::Consumer, stream), consumer.0)
+    with_number(stream_prefix(group, Kind::Consumer, stream), consumer.0)
 }
 
 /// Extracts the stream and consumer IDs from a key.
@@ -31,7 +31,7 @@ pub(crate) fn ids_of(key: &[u8]) -> Option<(StreamId, ConsumerId)> {
 
 impl ConsumerRow {
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = value();
+        let mut out = new_value();
         out.put_varint(self.created_ns);
         for pair in [self.delivered, self.ack_floor] {
             out.put_varint(pair.consumer);
@@ -42,8 +42,8 @@ impl ConsumerRow {
         for pending in &self.pending {
             pending.encode(&mut out);
         }
-        out.put_varint(self.given_up.len() as u64);
-        for seq in &self.given_up {
+        out.put_varint(self.abandoned.len() as u64);
+        for seq in &self.abandoned {
             out.put_varint(*seq);
         }
         self.config.encode(&mut out);
@@ -70,7 +70,7 @@ impl ConsumerRow {
                     .map(|_| Pending::decode(reader))
                     .collect::<Result<_, _>>()?
             },
-            given_up: {
+            abandoned: {
                 let count = reader.varint()?;
                 (0..count).map(|_| reader.varint()).collect::<Result<_, _>>()?
             },
@@ -88,7 +88,7 @@ mod tests {
         #[test]
         fn round_trip(
             group: u32, stream: u64, consumer: u64, numbers: [u64; 6], pending: Vec<(u64, u64, u64, u32)>,
-            given_up: Vec<u64>, name: String, filters: Vec<String>, start: Option<i64>, backoff_ns: Vec<i64>,
+            abandoned: Vec<u64>, name: String, filters: Vec<String>, start: Option<i64>, backoff_ns: Vec<i64>,
         ) {
             let [created_ns, delivered_c, delivered_s, floor_c, floor_s, reserved] = numbers;
             let row = ConsumerRow {
@@ -102,7 +102,7 @@ mod tests {
                         stream_seq, consumer_seq, delivered_ns, count,
                     })
                     .collect(),
-                given_up,
+                abandoned,
                 config: ConsumerConfig {
                     is_unnamed: name.len() % 2 == 0,
                     name: name.into(),
@@ -118,7 +118,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = ConsumerRow::decode(&bytes);
         }
     }

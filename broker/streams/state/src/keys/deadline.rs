@@ -4,7 +4,7 @@
 
 use mainstem_record::Writer as _;
 
-use super::{InvalidRow, Kind, number_at_end, of_stream, read_value, value, with_number};
+use super::{InvalidRow, Kind, new_value, number_at_end, read_value, stream_prefix, with_number};
 use crate::command::StreamId;
 
 pub(crate) const BLOCK_SEQS: u64 = 32;
@@ -18,7 +18,7 @@ pub(crate) enum Index {
 }
 
 fn section(group: u32, stream: StreamId, number: u8) -> Vec<u8> {
-    let mut key = of_stream(group, Kind::Deadline, stream);
+    let mut key = stream_prefix(group, Kind::Deadline, stream);
     key.push(number);
     key
 }
@@ -29,7 +29,7 @@ pub fn backlog_key(group: u32, stream: StreamId) -> Vec<u8> {
 }
 
 pub fn encode_backlog(from: u64, end: u64) -> Vec<u8> {
-    let mut out = value();
+    let mut out = new_value();
     out.put_varint(from);
     out.put_varint(end);
     out
@@ -54,7 +54,7 @@ impl Index {
 }
 
 pub(crate) fn queue_value() -> Vec<u8> {
-    value()
+    new_value()
 }
 
 pub(crate) fn block_of(key: &[u8]) -> u64 {
@@ -62,7 +62,7 @@ pub(crate) fn block_of(key: &[u8]) -> u64 {
 }
 
 /// Extracts the deadline and block number from a queue row's key.
-pub(crate) fn queued(key: &[u8]) -> (u64, u64) {
+pub(crate) fn parse_queue_key(key: &[u8]) -> (u64, u64) {
     (
         number_at_end(&key[..key.len().saturating_sub(8)]).unwrap_or_default(),
         block_of(key),
@@ -87,7 +87,7 @@ impl Block {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (mut out, mut previous) = (value(), 0);
+        let (mut out, mut previous) = (new_value(), 0);
         out.reserve(2 * self.0.len());
         for due_ns in self.0 {
             out.put_varint(due_ns ^ previous);
@@ -115,7 +115,7 @@ mod tests {
         fn rows_round_trip(deadlines: [u64; 32], due_ns: u64, number: u64) {
             assert_eq!(Block::decode(&Block(deadlines).encode()), Ok(Block(deadlines)));
             assert_eq!(decode_backlog(&encode_backlog(number, 9)), Ok((number, 9)));
-            assert_eq!(queued(&Index::Expiry.queue_key(1, StreamId(2), (due_ns, number))), (due_ns, number));
+            assert_eq!(parse_queue_key(&Index::Expiry.queue_key(1, StreamId(2), (due_ns, number))), (due_ns, number));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Rows with a bitmap of the deleted messages in a block of consecutive sequences.
 
-use super::{InvalidRow, Kind, of_stream, with_number};
+use super::{InvalidRow, Kind, stream_prefix, with_number};
 use crate::command::StreamId;
 
 /// Sequences per row. Small in tests, so that they span many rows.
@@ -12,7 +12,7 @@ const WORDS: usize = (SEQS / 64) as usize;
 pub(crate) struct Bits(Box<[u64; WORDS]>);
 
 pub(crate) fn key(group: u32, stream: StreamId, block: u64) -> Vec<u8> {
-    with_number(of_stream(group, Kind::Deleted, stream), block)
+    with_number(stream_prefix(group, Kind::Deleted, stream), block)
 }
 
 pub(crate) fn block_of(key: &[u8]) -> Option<u64> {
@@ -53,7 +53,7 @@ impl Bits {
     }
 
     /// Iterates over the deleted offsets in `from..to`.
-    pub(crate) fn each(&self, from: u64, to: u64) -> impl Iterator<Item = u64> {
+    pub(crate) fn iter_set(&self, from: u64, to: u64) -> impl Iterator<Item = u64> {
         let words = self.0.iter().zip(0_u64..);
         let all = words.flat_map(|(bits, word)| {
             let rest = |bits: &u64| Some(bits & (bits - 1)).filter(|rest| *rest != 0);
@@ -81,7 +81,7 @@ impl Bits {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = super::value();
+        let mut out = super::new_value();
         let full = self.0.iter().all(|word| *word == u64::MAX);
         if !full {
             for word in self.0.iter() {
@@ -112,7 +112,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn as_a_set(removed: BTreeSet<u16>, all: bool, from in 0..SEQS, len in 0..SEQS) {
+        fn bitmap_matches_a_set_model(removed: BTreeSet<u16>, all: bool, from in 0..SEQS, len in 0..SEQS) {
             let mut removed: BTreeSet<u64> = removed.iter().map(|offset| u64::from(*offset) % SEQS).collect();
             if all {
                 removed = (0..SEQS).collect();
@@ -123,7 +123,7 @@ mod tests {
             prop_assert_eq!(bits.next_clear(from), (from..SEQS).find(|offset| !removed.contains(offset)));
             let to = (from + len).min(SEQS);
             prop_assert_eq!(bits.count(from, to), removed.range(from..to).count() as u64);
-            prop_assert!(bits.each(from, to).eq(removed.range(from..to).copied()));
+            prop_assert!(bits.iter_set(from, to).eq(removed.range(from..to).copied()));
         }
     }
 }

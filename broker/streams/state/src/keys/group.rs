@@ -2,14 +2,14 @@
 
 use mainstem_record::Writer;
 
-use super::{InvalidRow, Kind, of_kind, read_value, value};
+use super::{InvalidRow, Kind, kind_prefix, new_value, read_value};
 
 pub(crate) fn key(group: u32) -> Vec<u8> {
-    of_kind(group, Kind::Group)
+    kind_prefix(group, Kind::Group)
 }
 
 pub(crate) fn encode(last_ns: u64) -> Vec<u8> {
-    let mut out = value();
+    let mut out = new_value();
     out.put_varint(last_ns);
     out
 }

@@ -1,10 +1,10 @@
 //! The last sequence that was forwarded to a stream, by stream and source. Format 4.
 
-use super::{InvalidRow, Kind, number_at_end, of_stream, read_value, value, with_number};
+use super::{InvalidRow, Kind, new_value, number_at_end, read_value, stream_prefix, with_number};
 use crate::command::{SourceSeq, StreamId};
 
 pub(crate) fn key(group: u32, stream: StreamId, source: StreamId) -> Vec<u8> {
-    with_number(of_stream(group, Kind::Mark, stream), source.0)
+    with_number(stream_prefix(group, Kind::Mark, stream), source.0)
 }
 
 pub(crate) fn source_of(key: &[u8]) -> StreamId {
@@ -12,7 +12,7 @@ pub(crate) fn source_of(key: &[u8]) -> StreamId {
 }
 
 pub(crate) fn encode(seq: SourceSeq) -> Vec<u8> {
-    let mut out = value();
+    let mut out = new_value();
     seq.encode(&mut out);
     out
 }

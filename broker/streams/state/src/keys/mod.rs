@@ -8,15 +8,15 @@ pub mod consumer;
 pub mod deadline;
 pub(crate) mod deleted;
 pub(crate) mod group;
-pub mod ledger;
 pub(crate) mod mark;
+pub(crate) mod move_state;
 pub(crate) mod msg_id;
 pub mod outbox;
-pub(crate) mod passage;
 pub(crate) mod posting;
 pub(crate) mod run;
 pub mod stream;
 pub(crate) mod subject;
+pub mod transaction_state;
 pub(crate) mod writer;
 
 use mainstem_record::{Reader, Truncated};
@@ -41,8 +41,8 @@ pub enum Kind {
     MsgId = 8,
     Consumer = 9,
     Bucket = 10,
-    Passage = 11,
-    Ledger = 12,
+    MoveState = 11,
+    TransactionState = 12,
     Writer = 13,
     Mark = 14,
     Outbox = 50,
@@ -50,7 +50,7 @@ pub enum Kind {
 }
 
 /// The kinds of rows that belong to a stream.
-pub const OF_STREAMS: [Kind; 14] = [
+pub const STREAM_KINDS: [Kind; 14] = [
     Kind::Stream,
     Kind::State,
     Kind::Runs,
@@ -59,8 +59,8 @@ pub const OF_STREAMS: [Kind; 14] = [
     Kind::Deleted,
     Kind::MsgId,
     Kind::Consumer,
-    Kind::Passage,
-    Kind::Ledger,
+    Kind::MoveState,
+    Kind::TransactionState,
     Kind::Writer,
     Kind::Mark,
     Kind::Outbox,
@@ -90,7 +90,7 @@ impl From<InvalidCommand> for InvalidRow {
 }
 
 /// Key prefix of a group's rows of one kind.
-pub fn of_kind(group: u32, kind: Kind) -> Vec<u8> {
+pub fn kind_prefix(group: u32, kind: Kind) -> Vec<u8> {
     let mut key = Vec::with_capacity(32);
     key.extend_from_slice(&group.to_be_bytes());
     key.push(kind as u8);
@@ -98,8 +98,8 @@ pub fn of_kind(group: u32, kind: Kind) -> Vec<u8> {
 }
 
 /// Key prefix of a stream's rows of one kind.
-pub fn of_stream(group: u32, kind: Kind, stream: StreamId) -> Vec<u8> {
-    let mut key = of_kind(group, kind);
+pub fn stream_prefix(group: u32, kind: Kind, stream: StreamId) -> Vec<u8> {
+    let mut key = kind_prefix(group, kind);
     key.extend_from_slice(&stream.0.to_be_bytes());
     key
 }
@@ -108,7 +108,7 @@ pub fn of_stream(group: u32, kind: Kind, stream: StreamId) -> Vec<u8> {
 pub(crate) const STREAM_PREFIX_BYTES: usize = 13;
 
 /// The exclusive upper bound of all keys that start with `prefix`.
-pub fn behind(prefix: &[u8]) -> Vec<u8> {
+pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < u8::MAX {
@@ -134,7 +134,7 @@ fn number_at_end(key: &[u8]) -> Option<u64> {
     key.last_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }
 
-fn value() -> Vec<u8> {
+fn new_value() -> Vec<u8> {
     vec![VERSION]
 }
 
@@ -153,19 +153,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_end_of_a_prefix_is_behind_its_keys(prefix in prop::collection::vec(any::<u8>(), 1..6), rest: Vec<u8>) {
+        fn prefix_end_sorts_after_all_prefixed_keys(prefix in prop::collection::vec(any::<u8>(), 1..6), rest: Vec<u8>) {
             prop_assume!(prefix.iter().any(|byte| *byte < u8::MAX));
             let key: Vec<u8> = prefix.iter().chain(&rest).copied().collect();
-            prop_assert!(key < behind(&prefix));
-            prop_assert!(behind(&prefix) > prefix);
+            prop_assert!(key < prefix_end(&prefix));
+            prop_assert!(prefix_end(&prefix) > prefix);
         }
 
         #[test]
-        fn keys_stand_in_the_order_of_their_numbers(group: u32, a: (u64, u64), b: (u64, u64)) {
-            let key = |(stream, number)| with_number(of_stream(group, Kind::Runs, StreamId(stream)), number);
+        fn keys_sort_numerically(group: u32, a: (u64, u64), b: (u64, u64)) {
+            let key = |(stream, number)| with_number(stream_prefix(group, Kind::Runs, StreamId(stream)), number);
             prop_assert_eq!(key(a).cmp(&key(b)), a.cmp(&b));
             prop_assert_eq!(number_at_end(&key(a)), Some(a.1));
-            prop_assert_eq!(of_stream(group, Kind::Runs, StreamId(a.0)).len(), STREAM_PREFIX_BYTES);
+            prop_assert_eq!(stream_prefix(group, Kind::Runs, StreamId(a.0)).len(), STREAM_PREFIX_BYTES);
         }
     }
 }

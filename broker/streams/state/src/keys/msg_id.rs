@@ -2,23 +2,23 @@
 
 use mainstem_record::Writer;
 
-use super::{InvalidRow, Kind, STREAM_PREFIX_BYTES, of_stream, read_value, value, with_number};
+use super::{InvalidRow, Kind, STREAM_PREFIX_BYTES, new_value, read_value, stream_prefix, with_number};
 use crate::command::StreamId;
 
 /// Sequence and timestamp of the message that was stored with an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct MsgIdRow {
     pub(crate) seq: u64,
     pub(crate) timestamp_ns: u64,
 }
 
 /// Key prefix of the IDs in one time bucket.
-pub(crate) fn of_bucket(group: u32, stream: StreamId, bucket: u64) -> Vec<u8> {
-    with_number(of_stream(group, Kind::MsgId, stream), bucket)
+pub(crate) fn bucket_prefix(group: u32, stream: StreamId, bucket: u64) -> Vec<u8> {
+    with_number(stream_prefix(group, Kind::MsgId, stream), bucket)
 }
 
 pub(crate) fn key(group: u32, stream: StreamId, bucket: u64, id: &[u8]) -> Vec<u8> {
-    let mut key = of_bucket(group, stream, bucket);
+    let mut key = bucket_prefix(group, stream, bucket);
     key.extend_from_slice(id);
     key
 }
@@ -29,9 +29,9 @@ pub(crate) fn bucket_and_id(key: &[u8]) -> Option<(u64, &[u8])> {
     Some((u64::from_be_bytes(*bucket), id))
 }
 
-impl Seen {
+impl MsgIdRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = value();
+        let mut out = new_value();
         out.put_varint(self.seq);
         out.put_varint(self.timestamp_ns);
         out
@@ -54,12 +54,12 @@ mod tests {
     proptest! {
         #[test]
         fn round_trip(seq: u64, timestamp_ns: u64) {
-            let seen = Seen { seq, timestamp_ns };
-            prop_assert_eq!(Seen::decode(&seen.encode()), Ok(seen));
+            let seen = MsgIdRow { seq, timestamp_ns };
+            prop_assert_eq!(MsgIdRow::decode(&seen.encode()), Ok(seen));
         }
 
         #[test]
-        fn keys_name_their_bucket_and_id(group: u32, stream: u64, bucket: u64, id: Vec<u8>) {
+        fn key_round_trips(group: u32, stream: u64, bucket: u64, id: Vec<u8>) {
             let key = key(group, StreamId(stream), bucket, &id);
             prop_assert_eq!(bucket_and_id(&key), Some((bucket, &id[..])));
         }

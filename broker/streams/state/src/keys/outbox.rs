@@ -2,11 +2,11 @@
 
 use mainstem_record::{Record, Writer as _};
 
-use super::{InvalidRow, Kind, number_at_end, of_stream, read_value, value, with_number};
+use super::{InvalidRow, Kind, new_value, number_at_end, read_value, stream_prefix, with_number};
 use crate::command::StreamId;
 
 pub fn key(group: u32, stream: StreamId, seq: u64) -> Vec<u8> {
-    with_number(of_stream(group, Kind::Outbox, stream), seq)
+    with_number(stream_prefix(group, Kind::Outbox, stream), seq)
 }
 
 pub(crate) fn seq_of(key: &[u8]) -> u64 {
@@ -22,7 +22,7 @@ pub struct Totals {
 
 impl Totals {
     pub fn encode(self) -> Vec<u8> {
-        let mut out = value();
+        let mut out = new_value();
         out.put_varint(self.floor);
         out.put_varint(self.bytes);
         out
@@ -49,7 +49,7 @@ pub struct OutboxRow<'a> {
 
 impl<'a> OutboxRow<'a> {
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = value();
+        let mut out = new_value();
         out.put_varint(self.timestamp_ns);
         out.put_varint(self.previous_seq);
         out.put_u8(self.headers_only.into());

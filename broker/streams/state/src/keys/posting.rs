@@ -3,11 +3,11 @@
 
 use mainstem_record::{Reader, Writer};
 
-use super::{InvalidRow, Kind, of_stream, read_value, value, with_number};
+use super::{InvalidRow, Kind, new_value, read_value, stream_prefix, with_number};
 use crate::command::StreamId;
 
 /// Runs per block. Small in tests, so that they span many blocks.
-pub(crate) const RUNS: usize = if cfg!(test) { 3 } else { 256 };
+pub(crate) const RUNS_PER_BLOCK: usize = if cfg!(test) { 3 } else { 256 };
 
 /// A run of consecutive sequences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,8 +23,8 @@ impl Posting {
 }
 
 /// Key prefix of a subject's blocks.
-pub(crate) fn of_subject(group: u32, stream: StreamId, subject: &[u8]) -> Vec<u8> {
-    let mut key = of_stream(group, Kind::Posting, stream);
+pub(crate) fn subject_prefix(group: u32, stream: StreamId, subject: &[u8]) -> Vec<u8> {
+    let mut key = stream_prefix(group, Kind::Posting, stream);
     key.extend_from_slice(&(subject.len() as u32).to_be_bytes());
     key.extend_from_slice(subject);
     key
@@ -32,7 +32,7 @@ pub(crate) fn of_subject(group: u32, stream: StreamId, subject: &[u8]) -> Vec<u8
 
 /// Key of the block that starts at `first_seq`.
 pub(crate) fn key(group: u32, stream: StreamId, subject: &[u8], first_seq: u64) -> Vec<u8> {
-    with_number(of_subject(group, stream, subject), first_seq)
+    with_number(subject_prefix(group, stream, subject), first_seq)
 }
 
 /// Extracts the first sequence from a block's key.
@@ -41,7 +41,7 @@ pub(crate) fn first_of(key: &[u8]) -> u64 {
 }
 
 pub(crate) fn encode(postings: &[Posting]) -> Vec<u8> {
-    let mut out = value();
+    let mut out = new_value();
     put(&mut out, postings);
     out
 }
@@ -62,7 +62,7 @@ pub(super) fn put(out: &mut Vec<u8>, postings: &[Posting]) {
 
 pub(super) fn get(reader: &mut Reader<'_>) -> Result<Vec<Posting>, InvalidRow> {
     let count = usize::try_from(reader.varint()?).map_err(|_| InvalidRow::Value)?;
-    let mut postings = Vec::with_capacity(count.min(RUNS));
+    let mut postings = Vec::with_capacity(count.min(RUNS_PER_BLOCK));
     let mut end = 0_u64;
     for _ in 0..count {
         let first = end.checked_add(reader.varint()?).ok_or(InvalidRow::Value)?;
@@ -102,7 +102,7 @@ pub(super) mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = decode(&bytes);
         }
     }

@@ -2,11 +2,11 @@
 
 use mainstem_record::{Reader, Writer};
 
-use super::{InvalidRow, Kind, of_stream, read_value, value, with_number};
+use super::{InvalidRow, Kind, new_value, read_value, stream_prefix, with_number};
 use crate::command::StreamId;
 
 /// Runs per block. Small in tests, so that they span many blocks.
-pub(crate) const RUNS: usize = if cfg!(test) { 4 } else { 64 };
+pub(crate) const RUNS_PER_BLOCK: usize = if cfg!(test) { 4 } else { 64 };
 
 /// Consecutive sequences with the same timestamp, whose messages are either adjacent, equally large records of one log entry, or
 /// parts of one record.
@@ -19,7 +19,7 @@ pub(crate) struct Run {
     /// Ordinal of the first record in the entry.
     pub(crate) ordinal: u32,
     /// Whether a single record holds all messages of the run.
-    pub(crate) whole: bool,
+    pub(crate) is_batch: bool,
     /// Accounted size of each message, in bytes.
     pub(crate) size: u32,
     pub(crate) timestamp_ns: u64,
@@ -32,7 +32,7 @@ impl Run {
 
     /// Ordinal of the run's last record.
     pub(crate) fn last_ordinal(&self) -> u32 {
-        if self.whole {
+        if self.is_batch {
             self.ordinal
         } else {
             self.ordinal + self.len - 1
@@ -41,14 +41,14 @@ impl Run {
 
     /// The first sequence of the record at `(index, ordinal)`, if that record is in this run.
     pub(crate) fn seq_at(&self, index: u64, ordinal: u32) -> Option<u64> {
-        let holds = self.index == index && (self.ordinal..=self.last_ordinal()).contains(&ordinal);
-        holds.then(|| self.first_seq + u64::from(ordinal - self.ordinal))
+        let contains = self.index == index && (self.ordinal..=self.last_ordinal()).contains(&ordinal);
+        contains.then(|| self.first_seq + u64::from(ordinal - self.ordinal))
     }
 
     /// Appends `next` if it directly continues this run. Returns whether it did.
     pub(crate) fn merge(&mut self, next: &Run) -> bool {
-        let joins = !self.whole
-            && !next.whole
+        let joins = !self.is_batch
+            && !next.is_batch
             && self.first_seq + u64::from(self.len) == next.first_seq
             && self.index == next.index
             && self.ordinal + self.len == next.ordinal
@@ -63,11 +63,11 @@ impl Run {
 
 /// Key of the block that starts at `first_seq`.
 pub(crate) fn key(group: u32, stream: StreamId, first_seq: u64) -> Vec<u8> {
-    with_number(of_stream(group, Kind::Runs, stream), first_seq)
+    with_number(stream_prefix(group, Kind::Runs, stream), first_seq)
 }
 
 pub(crate) fn encode(runs: &[Run]) -> Vec<u8> {
-    let mut out = value();
+    let mut out = new_value();
     put(&mut out, runs);
     out
 }
@@ -84,7 +84,7 @@ pub(super) fn put(out: &mut Vec<u8>, runs: &[Run]) {
         out.put_varint(run.index - index);
         out.put_signed(run.timestamp_ns.wrapping_sub(timestamp_ns) as i64);
         out.put_varint(u64::from(run.ordinal));
-        out.put_varint(u64::from(run.len) << 1 | u64::from(run.whole));
+        out.put_varint(u64::from(run.len) << 1 | u64::from(run.is_batch));
         out.put_signed(i64::from(run.size) - size);
         seq = run.last_seq();
         index = run.index;
@@ -95,7 +95,7 @@ pub(super) fn put(out: &mut Vec<u8>, runs: &[Run]) {
 
 pub(super) fn get(reader: &mut Reader<'_>) -> Result<Vec<Run>, InvalidRow> {
     let count = usize::try_from(reader.varint()?).map_err(|_| InvalidRow::Value)?;
-    let mut runs: Vec<Run> = Vec::with_capacity(count.min(RUNS));
+    let mut runs: Vec<Run> = Vec::with_capacity(count.min(RUNS_PER_BLOCK));
     let (mut seq, mut index, mut timestamp_ns, mut size) = (0_u64, 0_u64, 0_u64, 0_i64);
     for _ in 0..count {
         seq = seq.wrapping_add(reader.varint()?);
@@ -109,7 +109,7 @@ pub(super) fn get(reader: &mut Reader<'_>) -> Result<Vec<Run>, InvalidRow> {
             len: u32::try_from(len >> 1).map_err(|_| InvalidRow::Value)?,
             index,
             ordinal,
-            whole: len & 1 != 0,
+            is_batch: len & 1 != 0,
             size: u32::try_from(size).map_err(|_| InvalidRow::Value)?,
             timestamp_ns,
         };
@@ -142,7 +142,7 @@ pub(super) mod tests {
                         len: u32::from(len) + 1,
                         index,
                         ordinal,
-                        whole,
+                        is_batch: whole,
                         size,
                         timestamp_ns,
                     };
@@ -160,7 +160,7 @@ pub(super) mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = decode(&bytes);
         }
     }

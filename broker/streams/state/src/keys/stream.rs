@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mainstem_record::Writer;
 
 use super::run::{self, Run};
-use super::{InvalidRow, Kind, number_at_end, of_stream, read_value, value};
+use super::{InvalidRow, Kind, new_value, number_at_end, read_value, stream_prefix};
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 
@@ -37,11 +37,11 @@ pub(crate) struct StateRow {
 }
 
 pub fn key(group: u32, stream: StreamId) -> Vec<u8> {
-    of_stream(group, Kind::Stream, stream)
+    stream_prefix(group, Kind::Stream, stream)
 }
 
 pub fn state_key(group: u32, stream: StreamId) -> Vec<u8> {
-    of_stream(group, Kind::State, stream)
+    stream_prefix(group, Kind::State, stream)
 }
 
 pub fn stream_of(key: &[u8]) -> Option<StreamId> {
@@ -50,7 +50,7 @@ pub fn stream_of(key: &[u8]) -> Option<StreamId> {
 
 impl StreamRow {
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = value();
+        let mut out = new_value();
         out.put_bytes(self.account.as_bytes());
         out.put_varint(self.created_ns);
         self.config.encode(&mut out);
@@ -70,7 +70,7 @@ impl StreamRow {
 
 impl StateRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = value();
+        let mut out = new_value();
         for number in [
             self.msgs,
             self.bytes,
@@ -153,13 +153,13 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = StateRow::decode(&bytes);
             let _ = StreamRow::decode(&bytes);
         }
 
         #[test]
-        fn keys_name_their_stream(group: u32, stream: u64) {
+        fn key_round_trips(group: u32, stream: u64) {
             prop_assert_eq!(stream_of(&key(group, StreamId(stream))), Some(StreamId(stream)));
         }
     }

@@ -3,7 +3,7 @@
 use mainstem_record::Writer;
 
 use super::posting::{self, Posting};
-use super::{InvalidRow, Kind, STREAM_PREFIX_BYTES, of_stream, read_value, value};
+use super::{InvalidRow, Kind, STREAM_PREFIX_BYTES, new_value, read_value, stream_prefix};
 use crate::command::StreamId;
 use crate::machine::Position;
 
@@ -18,7 +18,7 @@ pub(crate) struct SubjectRow {
 }
 
 pub(crate) fn key(group: u32, stream: StreamId, subject: &[u8]) -> Vec<u8> {
-    let mut key = of_stream(group, Kind::Subject, stream);
+    let mut key = stream_prefix(group, Kind::Subject, stream);
     key.extend_from_slice(subject);
     key
 }
@@ -30,7 +30,7 @@ pub(crate) fn subject_of(key: &[u8]) -> &[u8] {
 
 impl SubjectRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = value();
+        let mut out = new_value();
         out.put_varint(self.count);
         out.put_varint(self.first);
         let last = &self.last;
@@ -85,7 +85,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = SubjectRow::decode(&bytes);
         }
     }

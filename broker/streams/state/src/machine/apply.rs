@@ -5,7 +5,7 @@ use mainstem_record::EntryReader;
 use mainstem_storage::StorageError;
 
 use super::MAX_SEQ;
-use super::publish::Place;
+use super::publish::LogSlot;
 use super::stream::StreamState;
 use super::view::View;
 use crate::command::{Command, Decoded, Outcome, Publish, StreamId};
@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::matching::Filters;
 
 /// Number of commands between checks of the subject cache's size.
-const SWEEP: usize = 100_000;
+const COMMANDS_PER_SWEEP: usize = 100_000;
 
 /// Estimated checkpoint size of a stream's configuration.
 const CONFIG_BYTES: usize = 512;
@@ -48,56 +48,49 @@ impl View {
         let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry(index, &error))?;
         // Keep time monotonic within the group, even across leaders.
         self.last_ns = self.last_ns.max(entry.timestamp_ns());
-        self.read_ahead(&entry);
+        self.prefetch(&entry);
         let mut outcomes = Vec::with_capacity(entry.count());
         while outcomes.len() < entry.count() {
             let ordinal = outcomes.len();
             let command = entry.command(ordinal).unwrap_or_default();
             let decoded = Decoded::decode(command).map_err(|error| self.cx.bad_entry(index, &error))?;
-            let place = Place {
+            let slot = LogSlot {
                 index,
                 ordinal: ordinal as u32,
                 timestamp_ns: self.last_ns,
             };
             let outcome = match decoded {
-                Decoded::Publish(stream, publish) => self.publish(place, stream, &publish)?,
+                Decoded::Publish(stream, publish) => self.publish(slot, stream, &publish)?,
                 Decoded::Share(stream, share) => {
-                    let publish = share.publish(ordinal, |at| entry.command(at));
+                    let publish = share.resolve(ordinal, |at| entry.command(at));
                     let publish = publish.map_err(|error| self.cx.bad_entry(index, &error))?;
-                    self.publish(place, stream, &publish)?
+                    self.publish(slot, stream, &publish)?
                 }
-                Decoded::Write(stream, write) => match self.here(stream) {
-                    Ok((stream, cx)) => stream.write(cx, place, &write)?,
+                Decoded::Write(stream, write) => match self.resident(stream) {
+                    Ok((stream, cx)) => stream.write(cx, slot, &write)?,
                     Err(refused) => refused,
                 },
-                Decoded::TakeIn(stream, taken) => {
-                    let timestamp_ns = taken.timestamp_ns;
-                    self.take_in(
-                        Place {
-                            timestamp_ns,
-                            ..place
-                        },
-                        stream,
-                        &taken,
-                    )?
+                Decoded::MovedMessage(stream, moved) => {
+                    let timestamp_ns = moved.timestamp_ns;
+                    self.apply_moved_message(LogSlot { timestamp_ns, ..slot }, stream, &moved)?
                 }
                 Decoded::Group(stream, group) => {
-                    self.publish_group(&entry, place, (stream, group), &mut outcomes)?;
+                    self.publish_group(&entry, slot, (stream, group), &mut outcomes)?;
                     continue;
                 }
-                Decoded::Import(stream, import) => match self.here(stream) {
-                    Ok((stream, cx)) => stream.import(cx, place, &import)?,
+                Decoded::Import(stream, import) => match self.resident(stream) {
+                    Ok((stream, cx)) => stream.import(cx, slot, &import)?,
                     Err(refused) => refused,
                 },
                 Decoded::Timed(stream, timed) => self
-                    .here(stream)
-                    .map_or_else(Ok, |(stream, cx)| stream.apply_timed(cx, place, &timed))?,
+                    .resident(stream)
+                    .map_or_else(Ok, |(stream, cx)| stream.apply_timed(cx, slot, &timed))?,
                 Decoded::Other(command) => self.command(*command)?,
             };
             outcomes.push(outcome);
         }
         self.commands_since_sweep += entry.count();
-        if self.commands_since_sweep > SWEEP {
+        if self.commands_since_sweep > COMMANDS_PER_SWEEP {
             self.sweep();
         }
         Ok(outcomes)
@@ -105,12 +98,12 @@ impl View {
 
     fn publish(
         &mut self,
-        place: Place,
+        slot: LogSlot,
         stream: StreamId,
         publish: &Publish<'_>,
     ) -> Result<Outcome, StorageError> {
-        match self.here(stream) {
-            Ok((stream, cx)) => stream.publish(cx, place, publish),
+        match self.resident(stream) {
+            Ok((stream, cx)) => stream.publish(cx, slot, publish),
             Err(refused) => Ok(refused),
         }
     }
@@ -135,7 +128,7 @@ impl View {
                 keep,
             } => self.purge(stream, &filter, below_seq, keep),
             Command::DeleteMessage { stream, seq } => self.delete_message(stream, seq),
-            Command::Expire { stream, before_ns } => match self.here(stream) {
+            Command::Expire { stream, before_ns } => match self.resident(stream) {
                 Ok((stream, cx)) => Ok(stream.expire(cx, before_ns)?.outcome()),
                 Err(refused) => Ok(refused),
             },
@@ -144,7 +137,7 @@ impl View {
                 consumer,
                 start_seq,
                 config,
-            } => Ok(match self.here(stream) {
+            } => Ok(match self.resident(stream) {
                 Ok((stream, cx)) => stream.create_consumer(cx, consumer, start_seq, config, now_ns),
                 Err(refused) => refused,
             }),
@@ -152,11 +145,11 @@ impl View {
                 stream,
                 consumer,
                 config,
-            } => match self.here(stream) {
+            } => match self.resident(stream) {
                 Ok((stream, cx)) => stream.update_consumer(cx, consumer, config),
                 Err(refused) => Ok(refused),
             },
-            Command::DeleteConsumer { stream, consumer } => match self.here(stream) {
+            Command::DeleteConsumer { stream, consumer } => match self.resident(stream) {
                 Ok((stream, cx)) => stream.delete_consumer(cx, consumer),
                 Err(refused) => Ok(refused),
             },
@@ -164,14 +157,14 @@ impl View {
                 stream,
                 consumer,
                 row,
-            } => Ok(match self.here(stream) {
+            } => Ok(match self.resident(stream) {
                 Ok((stream, cx)) => stream.import_consumer(cx, consumer, &row),
                 Err(refused) => refused,
             }),
             Command::Republished { stream, seq } => self
-                .here(stream)
+                .resident(stream)
                 .map_or_else(Ok, |(stream, cx)| stream.trim_outbox(cx, 0, seq)),
-            Command::SetMark { stream, source, seq } => Ok(match self.here(stream) {
+            Command::SetMark { stream, source, seq } => Ok(match self.resident(stream) {
                 Ok((stream, cx)) => {
                     stream.set_mark(cx, source, seq);
                     DONE
@@ -182,23 +175,27 @@ impl View {
                 stream,
                 consumer,
                 start_seq,
-            } => match self.here(stream) {
+            } => match self.resident(stream) {
                 Ok((stream, cx)) => stream.reset_consumer(cx, consumer, start_seq),
                 Err(refused) => Ok(refused),
             },
-            Command::Progress(progress) => match self.here(progress.stream) {
+            Command::Progress(progress) => match self.resident(progress.stream) {
                 Ok((stream, cx)) => stream.advance(cx, &progress),
                 Err(refused) => Ok(refused),
             },
-            Command::Mark { stream, marker } => match self.here(stream) {
-                Ok((stream, cx)) => stream.mark(cx, &marker, now_ns),
+            Command::TransactionMarker { stream, marker } => match self.resident(stream) {
+                Ok((stream, cx)) => stream.apply_marker(cx, &marker, now_ns),
                 Err(refused) => Ok(refused),
             },
-            Command::Compact { stream, ranges, note } => match self.here(stream) {
+            Command::Compact { stream, ranges, note } => match self.resident(stream) {
                 Ok((stream, cx)) => stream.compact(cx, ranges, note),
                 Err(refused) => Ok(refused),
             },
-            Command::Moving { stream, number, step } => self.step(stream, number, step),
+            Command::Moving {
+                stream,
+                number: move_id,
+                step,
+            } => self.apply_move_step(stream, move_id, step),
         }
     }
 
@@ -207,42 +204,42 @@ impl View {
             return;
         }
         let mut stream = StreamState::new(id, account, config, self.last_ns);
-        stream.note_change(&mut self.cx, |change| change.configured = true);
+        stream.record_change(&mut self.cx, |change| change.configured = true);
         self.cx.has_counters |= stream.config.allow_msg_counter;
         self.streams.insert(id, Box::new(stream));
         self.cx.changed_bytes += CONFIG_BYTES;
     }
 
     fn update_stream(&mut self, id: StreamId, config: StreamConfig) -> Result<Outcome, StorageError> {
-        let (stream, cx) = match self.here(id) {
+        let (stream, cx) = match self.resident(id) {
             Ok(parts) => parts,
             Err(refused) => return Ok(refused),
         };
         let before = stream.msgs;
-        let is_wanted_now =
+        let becomes_interest =
             stream.config.retention == Retention::Limits && config.retention == Retention::Interest;
         let is_narrower = config.max_msgs_per_subject > 0
             && (stream.config.max_msgs_per_subject <= 0
                 || config.max_msgs_per_subject < stream.config.max_msgs_per_subject);
         let old = std::mem::replace(&mut stream.config, config.into());
-        if !stream.enforce_limits(cx)?.is_all {
+        if !stream.enforce_limits(cx)?.is_complete {
             // The new configuration takes effect only with the last step of the removal.
             stream.config = old;
-            return Ok(Outcome::Partly {
+            return Ok(Outcome::Partial {
                 removed: before - stream.msgs,
             });
         }
         stream.config_changed = true;
         stream.reconfigure_deadlines(cx, &old);
         cx.changed_bytes += CONFIG_BYTES;
-        stream.note_change(cx, |change| change.configured = true);
+        stream.record_change(cx, |change| change.configured = true);
         if old.republish.is_some() && stream.config.republish.is_none() {
             stream.clear_outbox(cx);
         }
         if is_narrower {
             stream.enforce_subject_limits(cx)?;
         }
-        if is_wanted_now {
+        if becomes_interest {
             stream.remove_unwanted(cx, stream.first_seq)?;
         }
         Ok(Outcome::Done {
@@ -251,14 +248,14 @@ impl View {
     }
 
     pub(super) fn delete_stream(&mut self, id: StreamId) -> Result<Outcome, StorageError> {
-        let Some((stream, cx)) = self.parts(id) else {
+        let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(Outcome::Refused(Error::StreamNotFound));
         };
         let removed = stream.remove_all(cx, stream.last_seq)?;
-        stream.note_change(cx, |change| change.configured = true);
+        stream.record_change(cx, |change| change.configured = true);
         self.streams.remove(&id);
-        self.matcher.forget(id);
-        self.looks.remove(&id);
+        self.matcher.remove_stream(id);
+        self.search_hints.remove(&id);
         self.delete_rows(id);
         Ok(Outcome::Done { removed })
     }
@@ -270,7 +267,7 @@ impl View {
         below_seq: u64,
         keep: u64,
     ) -> Result<Outcome, StorageError> {
-        let (stream, cx) = match self.here(id) {
+        let (stream, cx) = match self.resident(id) {
             Ok(parts) => parts,
             Err(refused) => return Ok(refused),
         };
@@ -295,7 +292,7 @@ impl View {
     }
 
     fn delete_message(&mut self, id: StreamId, seq: u64) -> Result<Outcome, StorageError> {
-        let (stream, cx) = match self.here(id) {
+        let (stream, cx) = match self.resident(id) {
             Ok(parts) => parts,
             Err(refused) => return Ok(refused),
         };
@@ -315,8 +312,8 @@ impl View {
             Storage::File if seq < stream.first_seq.max(1) => Some("no message found"),
             Storage::File => None,
         };
-        if let Some(why) = outside {
-            return Ok(Outcome::Refused(Error::DeleteFailed(why.into())));
+        if let Some(reason) = outside {
+            return Ok(Outcome::Refused(Error::DeleteFailed(reason.into())));
         }
         match stream.remove(cx, seq)? {
             true => Ok(Outcome::Done { removed: 1 }),

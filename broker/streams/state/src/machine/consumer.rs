@@ -28,7 +28,7 @@ pub struct ConsumerState {
     pub pending: BTreeMap<u64, Pending>,
     /// Unacknowledged messages that will not be delivered again. Tracked only if the stream retains messages until they are
     /// acknowledged.
-    pub given_up: BTreeSet<u64>,
+    pub abandoned: BTreeSet<u64>,
     /// For consumer info only. Local to this node, and not persisted.
     pub activity: Activity,
     pub(super) changed: bool,
@@ -58,7 +58,7 @@ impl ConsumerState {
             config,
             ..ConsumerRow::default()
         };
-        Self::taken(id, row)
+        Self::from_unsaved_row(id, row)
     }
 
     pub(super) fn from_row(id: ConsumerId, row: ConsumerRow) -> Self {
@@ -76,14 +76,14 @@ impl ConsumerState {
             reserved: row.reserved,
             ack_floor: row.ack_floor,
             pending: pending.collect(),
-            given_up: row.given_up.into_iter().collect(),
+            abandoned: row.abandoned.into_iter().collect(),
             activity: Activity::default(),
             changed: false,
         }
     }
 
     /// Builds a consumer whose row still has to be written to this group's store.
-    pub(super) fn taken(id: ConsumerId, row: ConsumerRow) -> Self {
+    pub(super) fn from_unsaved_row(id: ConsumerId, row: ConsumerRow) -> Self {
         Self {
             changed: true,
             ..Self::from_row(id, row)
@@ -103,14 +103,14 @@ impl ConsumerState {
             ack_floor: self.ack_floor,
             reserved: self.reserved,
             pending: self.pending.values().copied().collect(),
-            given_up: self.given_up.iter().copied().collect(),
+            abandoned: self.abandoned.iter().copied().collect(),
             config: (*self.config).clone(),
         }
     }
 
     /// Estimated checkpoint size of the consumer.
     pub(super) fn row_bytes(&self) -> usize {
-        256 + (self.pending.len() + self.given_up.len()) * PENDING_BYTES
+        256 + (self.pending.len() + self.abandoned.len()) * PENDING_BYTES
     }
 
     pub(super) fn reconfigure(&mut self, config: ConsumerConfig) {
@@ -120,7 +120,7 @@ impl ConsumerState {
     }
 
     /// Applies a `Progress` command. With `keep_abandoned`, abandoned messages are tracked, which retains them in the stream.
-    pub(super) fn advance(&mut self, progress: &Progress, keep_given_up: bool) {
+    pub(super) fn advance(&mut self, progress: &Progress, keep_abandoned: bool) {
         self.changed = true;
         if progress.delivered.consumer >= self.delivered.consumer {
             self.delivered.consumer = progress.delivered.consumer;
@@ -130,14 +130,14 @@ impl ConsumerState {
         for pending in &progress.pending {
             self.pending.insert(pending.stream_seq, *pending);
         }
-        for (first, last) in &progress.done {
-            take_range(&mut self.pending, *first, *last);
-            self.given_up.retain(|seq| !(*first..=*last).contains(seq));
+        for (first, last) in &progress.acked {
+            remove_range(&mut self.pending, *first, *last);
+            self.abandoned.retain(|seq| !(*first..=*last).contains(seq));
         }
-        for seq in &progress.given_up {
+        for seq in &progress.abandoned {
             self.pending.remove(seq);
-            if keep_given_up {
-                self.given_up.insert(*seq);
+            if keep_abandoned {
+                self.abandoned.insert(*seq);
             }
         }
         self.raise_floor();
@@ -147,7 +147,7 @@ impl ConsumerState {
     pub(super) fn skip(&mut self, first_seq: u64, mut is_live: impl FnMut(u64) -> bool) {
         let before = self.pending.len();
         self.pending.retain(|seq, _| is_live(*seq));
-        self.given_up.retain(|seq| is_live(*seq));
+        self.abandoned.retain(|seq| is_live(*seq));
         if before != self.pending.len() || self.delivered.stream + 1 < first_seq {
             self.delivered.stream = self.delivered.stream.max(first_seq.saturating_sub(1));
             self.reserved = self.reserved.max(self.delivered.stream);
@@ -173,7 +173,7 @@ impl ConsumerState {
     /// The lowest sequence that the consumer may still need.
     pub(super) fn first_needed(&self) -> u64 {
         let floor = self.ack_floor.stream + 1;
-        self.given_up.first().map_or(floor, |seq| floor.min(*seq))
+        self.abandoned.first().map_or(floor, |seq| floor.min(*seq))
     }
 
     /// Whether the message matches the consumer and is undelivered or unacknowledged.
@@ -182,7 +182,7 @@ impl ConsumerState {
             && (seq > self.delivered.stream
                 || (self.config.ack_policy == AckPolicy::All && seq > self.ack_floor.stream)
                 || self.pending.contains_key(&seq)
-                || self.given_up.contains(&seq))
+                || self.abandoned.contains(&seq))
     }
 }
 
@@ -197,7 +197,7 @@ fn filters_of(config: &ConsumerConfig) -> Filters {
     Filters::new(config.filters())
 }
 
-fn take_range(pending: &mut BTreeMap<u64, Pending>, first: u64, last: u64) {
+fn remove_range(pending: &mut BTreeMap<u64, Pending>, first: u64, last: u64) {
     if first == last {
         pending.remove(&first);
         return;

@@ -42,7 +42,7 @@ impl StreamState {
         if config.filters().next().is_none() {
             return Err(Error::WorkQueueMultipleUnfiltered);
         }
-        self.check_partition(config, None)
+        self.check_disjoint_filters(config, None)
     }
 
     /// Checks that a consumer may be updated to `new`. `bound`: its deliver subject has a subscriber.
@@ -56,17 +56,21 @@ impl StreamState {
             return Err(HOLD_IS_RESERVED);
         }
         if self.config.retention == Retention::WorkQueue {
-            self.check_partition(new, Some(old.id))?;
+            self.check_disjoint_filters(new, Some(old.id))?;
         }
         check_consumer_update(&old.config, new, bound)
     }
 
     /// Checks that the filters overlap with no other consumer's, as a work queue requires.
-    fn check_partition(&self, config: &ConsumerConfig, but: Option<ConsumerId>) -> Result<(), Error> {
+    fn check_disjoint_filters(
+        &self,
+        config: &ConsumerConfig,
+        except: Option<ConsumerId>,
+    ) -> Result<(), Error> {
         let others = self
             .consumers
             .values()
-            .filter(|other| Some(other.id) != but && other.config.holder().is_none());
+            .filter(|other| Some(other.id) != except && other.config.holder().is_none());
         let collides = |other: &Filters| {
             config
                 .filters()
@@ -101,7 +105,7 @@ impl StreamState {
             return Outcome::Refused(error);
         }
         cx.changed_bytes += CONSUMER_BYTES;
-        self.note_change(cx, |change| change.consumers_configured.push(id));
+        self.record_change(cx, |change| change.consumers_configured.push(id));
         self.add_consumer(consumer);
         DONE
     }
@@ -123,12 +127,12 @@ impl StreamState {
         };
         let before = consumer.filters.clone();
         consumer.reconfigure(config);
-        let is_other = before != consumer.filters;
+        let filters_changed = before != consumer.filters;
         self.interest.remove(id, &before);
         self.interest.add(id, &consumer.filters);
         cx.changed_bytes += CONSUMER_BYTES;
-        self.note_change(cx, |change| change.consumers_configured.push(id));
-        let removed = match is_other {
+        self.record_change(cx, |change| change.consumers_configured.push(id));
+        let removed = match filters_changed {
             true => self.remove_unwanted(cx, self.first_seq)?,
             false => 0,
         };
@@ -147,7 +151,7 @@ impl StreamState {
         let from = consumer.first_needed();
         **consumer = ConsumerState::new(id, (*consumer.config).clone(), start_seq, consumer.created_ns);
         cx.changed_bytes += CONSUMER_BYTES;
-        self.note_change(cx, |change| change.consumers = true);
+        self.record_change(cx, |change| change.consumers = true);
         let removed = match from < start_seq {
             true => self.remove_unwanted(cx, from)?,
             false => 0,
@@ -164,11 +168,11 @@ impl StreamState {
             return Ok(Outcome::Refused(Error::ConsumerNotFound));
         };
         cx.rows.delete(consumer::key(cx.rows.group(), self.id, id));
-        self.note_change(cx, |change| change.consumers = true);
+        self.record_change(cx, |change| change.consumers = true);
         let from = consumer.first_needed();
         let removed = match self.config.retention {
             Retention::WorkQueue if consumer.config.holder().is_some() => {
-                self.remove_worked(cx, from, &consumer.filters)?
+                self.remove_released(cx, from, &consumer.filters)?
             }
             _ => self.remove_unwanted(cx, from)?,
         };
@@ -176,7 +180,7 @@ impl StreamState {
     }
 
     /// Removes the acknowledged messages of a work queue that stayed only for a holding consumer with these filters.
-    fn remove_worked(
+    fn remove_released(
         &mut self,
         cx: &mut Context,
         mut seq: u64,
@@ -192,7 +196,7 @@ impl StreamState {
                 continue;
             };
             let subject = self.subject_at(cx, &position)?;
-            if filters.matches(&subject) && self.interest.is_any(&subject, |_| true) {
+            if filters.matches(&subject) && self.interest.any_match(&subject, |_| true) {
                 removed += u64::from(self.remove_if_unwanted(cx, live)?);
             }
         }
@@ -228,7 +232,7 @@ impl StreamState {
                 .get(&id)
                 .is_some_and(|consumer| consumer.needs(seq, &subject))
         };
-        if self.interest.is_any(&subject, needs) {
+        if self.interest.any_match(&subject, needs) {
             return Ok(false);
         }
         self.remove_known(cx, &position, &subject)?;
@@ -249,24 +253,24 @@ impl StreamState {
             retention == Retention::Interest || (retention == Retention::WorkQueue && self.holds > 0),
         );
         let after = consumer.delivered.stream;
-        let is_unacked = consumer.config.ack_policy == AckPolicy::None;
-        self.note_change(cx, |change| change.consumers = true);
+        let has_no_acks = consumer.config.ack_policy == AckPolicy::None;
+        self.record_change(cx, |change| change.consumers = true);
         if retention == Retention::Limits {
             return Ok(DONE);
         }
-        let mut done = progress.done.clone();
-        if is_unacked && before < after {
-            done.push((before + 1, after));
+        let mut acked = progress.acked.clone();
+        if has_no_acks && before < after {
+            acked.push((before + 1, after));
         }
         let mut removed = 0;
-        for (first, last) in done {
-            removed += self.remove_done(cx, first, last)?;
+        for (first, last) in acked {
+            removed += self.remove_acked(cx, first, last)?;
         }
         Ok(Outcome::Done { removed })
     }
 
     /// Removes the messages in an acknowledged range that no other consumer needs.
-    fn remove_done(&mut self, cx: &mut Context, first: u64, last: u64) -> Result<u64, StorageError> {
+    fn remove_acked(&mut self, cx: &mut Context, first: u64, last: u64) -> Result<u64, StorageError> {
         let mut removed = 0;
         let mut seq = first;
         while let Some(live) = self.next_live(&cx.rows, seq)?.filter(|live| *live <= last) {

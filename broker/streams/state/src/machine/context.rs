@@ -8,17 +8,17 @@ use mainstem_record::{EntryReader, Record};
 use mainstem_storage::{GroupId, LogStore, StateStore, StorageError};
 
 use super::Position;
-use super::glance::Missed;
-use super::held::Held;
-use super::live::Live;
+use super::cached_read::CacheMiss;
+use super::live_bytes::LiveBytes;
 use super::rows::Rows;
-use crate::command::{ConsumerId, StreamId, record_in};
+use super::usage::UsageTracker;
+use crate::command::{ConsumerId, StreamId, record_at};
 
 /// The group's rows, log and change tracking.
 pub(crate) struct Context {
     pub(crate) rows: Rows,
-    pub(crate) live: Live,
-    pub(crate) held: Held,
+    pub(crate) live: LiveBytes,
+    pub(crate) usage: UsageTracker,
     pub(crate) changed: Changed,
     /// Estimated checkpoint size of the changes to streams and subjects.
     pub(crate) changed_bytes: usize,
@@ -39,7 +39,7 @@ pub struct Change {
     /// Messages were removed.
     pub removed: bool,
     /// Number of interior deletions: removed messages that were not the stream's first.
-    pub removed_inside: u64,
+    pub interior_deletions: u64,
     /// Some messages were removed by a purge or rollup.
     pub purged: bool,
     /// The stream was created, reconfigured or deleted, or its move state changed.
@@ -57,8 +57,8 @@ impl Context {
     pub(crate) fn new(group: GroupId, log: Arc<dyn LogStore>, state: Arc<dyn StateStore>) -> Self {
         Self {
             rows: Rows::new(group.0, state),
-            live: Live::default(),
-            held: Held::default(),
+            live: LiveBytes::default(),
+            usage: UsageTracker::default(),
             changed: Changed::new(),
             changed_bytes: 0,
             has_counters: false,
@@ -70,16 +70,16 @@ impl Context {
 
     /// Reads a log entry's payload.
     pub(crate) fn entry(&mut self, index: u64) -> Result<Bytes, StorageError> {
-        if let Some((_, entry)) = self.entry.as_ref().filter(|(held, _)| *held == index) {
+        if let Some((_, entry)) = self.entry.as_ref().filter(|(cached, _)| *cached == index) {
             return Ok(entry.clone());
         }
         let group = GroupId(self.rows.group());
-        let patience = &self.rows.patience;
-        let stored = match patience.is_short() {
+        let read_mode = &self.rows.read_mode;
+        let stored = match read_mode.is_cache_only() {
             false => self.log.get(group, index)?,
             true => {
-                let held = self.log.get_held(group, index);
-                held.inspect_err(|error| patience.note(error, || Missed::Entry(index)))?
+                let cached = self.log.get_cached(group, index);
+                cached.inspect_err(|error| read_mode.record(error, || CacheMiss::Entry(index)))?
             }
         };
         let entry = mainstem_raft::payload(&stored);
@@ -90,7 +90,7 @@ impl Context {
     /// The subject of a stored message.
     pub(crate) fn subject_at(&mut self, position: &Position) -> Result<Bytes, StorageError> {
         let entry = self.entry(position.index)?;
-        match record_at(&entry, position) {
+        match record_at_position(&entry, position) {
             Some(Record::Native(native)) => Ok(entry.slice_ref(native.subject)),
             Some(Record::Batch(batch)) => Ok(entry.slice_ref(batch.subject)),
             _ => Err(self.no_record(position)),
@@ -102,7 +102,7 @@ impl Context {
         StorageError::Damaged {
             file: PathBuf::from(format!("the log of group {}", self.rows.group())),
             offset: position.index,
-            what: format!(
+            detail: format!(
                 "entry {} has no message at position {} (sequence {})",
                 position.index, position.ordinal, position.seq
             ),
@@ -114,24 +114,24 @@ impl Context {
         StorageError::Damaged {
             file: PathBuf::from(format!("the log of group {}", self.rows.group())),
             offset: index,
-            what: format!("entry {index}: {error}"),
+            detail: format!("entry {index}: {error}"),
         }
     }
 
     /// The error for a message that is missing from the index.
-    pub(crate) fn lost(&self, stream: StreamId, seq: u64) -> StorageError {
+    pub(crate) fn missing_from_index(&self, stream: StreamId, seq: u64) -> StorageError {
         StorageError::Damaged {
             file: PathBuf::from(format!("the state of group {}", self.rows.group())),
             offset: seq,
-            what: format!("message {seq} of stream {} is missing from the index", stream.0),
+            detail: format!("message {seq} of stream {} is missing from the index", stream.0),
         }
     }
 }
 
 /// The record at `position` in a log entry.
-pub(crate) fn record_at<'a>(entry: &'a Bytes, position: &Position) -> Option<Record<'a>> {
+pub(crate) fn record_at_position<'a>(entry: &'a Bytes, position: &Position) -> Option<Record<'a>> {
     let reader = EntryReader::new(entry).ok()?;
-    record_in(&reader, position.ordinal as usize)
+    record_at(&reader, position.ordinal as usize)
         .ok()
         .flatten()
         .map(|(_, record)| record)

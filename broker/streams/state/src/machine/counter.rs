@@ -3,7 +3,7 @@
 use mainstem_storage::StorageError;
 
 use super::context::Context;
-use super::publish::Place;
+use super::publish::LogSlot;
 use super::stream::StreamState;
 use super::view::View;
 use crate::command::{Conditions, StreamId};
@@ -16,7 +16,7 @@ impl StreamState {
     pub(super) fn check_basis(
         &mut self,
         cx: &mut Context,
-        place: Place,
+        slot: LogSlot,
         subject: &[u8],
         conditions: &Conditions<'_>,
     ) -> Result<Option<Error>, StorageError> {
@@ -28,16 +28,16 @@ impl StreamState {
             Some(Basis::Invalid(error)) => return Ok(Some(Error::Counter(error))),
             Some(Basis::Seq(seq)) => last.map_or(0, |last| last.seq) == seq,
             Some(Basis::Ordinal(ordinal)) => {
-                ordinal >= place.ordinal
-                    || last.is_some_and(|last| (last.index, last.ordinal) == (place.index, ordinal))
+                ordinal >= slot.ordinal
+                    || last.is_some_and(|last| (last.index, last.ordinal) == (slot.index, ordinal))
             }
             None => false,
         };
         if !is_current {
-            cx.stale_entry = Some(place.index);
+            cx.stale_entry = Some(slot.index);
         }
         // Later increments must not overtake one that is proposed again.
-        Ok((cx.stale_entry == Some(place.index)).then_some(STALE))
+        Ok((cx.stale_entry == Some(slot.index)).then_some(STALE))
     }
 }
 

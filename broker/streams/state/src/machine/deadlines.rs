@@ -4,14 +4,14 @@ use std::ops::ControlFlow;
 
 use mainstem_storage::StorageError;
 
-use super::depart::Leaving;
-use super::remove::STEP;
+use super::move_out::OutgoingMove;
+use super::remove::MAX_MESSAGES_PER_COMMAND;
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
 use crate::command::{Command, Step, StreamId};
 use crate::keys::deadline::{self, BLOCK_SEQS, Block, Index};
-use crate::keys::{Kind, of_stream};
+use crate::keys::{Kind, stream_prefix};
 use crate::timed::NEVER;
 
 /// Lower bounds for scans, which the leader raises as it scans. They differ between replicas, and never affect `apply`.
@@ -114,7 +114,7 @@ impl StreamState {
 
     pub(super) fn clear_deadlines(&self, rows: &mut Rows) {
         if self.config.is_timed() {
-            rows.delete_prefix(&of_stream(rows.group(), Kind::Deadline, self.id));
+            rows.delete_prefix(&stream_prefix(rows.group(), Kind::Deadline, self.id));
         }
     }
 
@@ -139,7 +139,12 @@ impl StreamState {
     /// Lower bound on the next deadline. `None` if nothing can become due until the stream changes.
     pub fn next_deadline_ns(&self) -> Option<u64> {
         let config = &self.config;
-        if !config.is_timed() || self.msgs == 0 || config.sealed || !self.is_here() || config.is_importing() {
+        if !config.is_timed()
+            || self.msgs == 0
+            || config.sealed
+            || !self.is_resident()
+            || config.is_importing()
+        {
             return None;
         }
         let Some(cursors) = &self.cursors else {
@@ -163,9 +168,9 @@ impl StreamState {
         }
         let [from, to] = [cursor, first].map(|at| index.queue_key(rows.group(), self.id, at));
         rows.scan(&from, &to, |key, _| {
-            let (earliest_ns, number) = deadline::queued(key);
+            let (earliest_ns, number) = deadline::parse_queue_key(key);
             first = first.min((earliest_ns, number));
-            if earliest_ns > now_ns || due.len() as u64 >= STEP {
+            if earliest_ns > now_ns || due.len() as u64 >= MAX_MESSAGES_PER_COMMAND {
                 return Ok(ControlFlow::Break(()));
             }
             due.extend(
@@ -182,7 +187,7 @@ impl StreamState {
     /// Messages that have reached `max_age`, except those that never expire, and whether there may be more.
     fn aged(&mut self, rows: &Rows, now_ns: u64) -> Result<(Vec<u64>, bool), StorageError> {
         let (mut aged, mut from) = (Vec::new(), self.cursors().aging_seq);
-        for _ in 0..STEP {
+        for _ in 0..MAX_MESSAGES_PER_COMMAND {
             let seq = self.next_live(rows, from)?.unwrap_or(self.last_seq + 1);
             let stored_ns = self
                 .position(rows, seq)?
@@ -212,7 +217,7 @@ impl View {
 
     pub fn due(&mut self, id: StreamId, now_ns: u64) -> Result<Due, StorageError> {
         let Some((stream, cx)) = self
-            .parts(id)
+            .stream_and_context(id)
             .filter(|(stream, _)| stream.next_deadline_ns().is_some())
         else {
             return Ok(Due::default());
@@ -238,7 +243,7 @@ impl View {
         );
         due.expired.sort_unstable();
         due.expired.dedup();
-        due.expires_more |= due.expired.len() as u64 >= STEP;
+        due.expires_more |= due.expired.len() as u64 >= MAX_MESSAGES_PER_COMMAND;
         for index in [Index::FirstFiring, Index::NextFiring] {
             if !stream.config.allow_msg_schedules {
                 // A stream can be restored without the setting.
@@ -251,7 +256,7 @@ impl View {
     }
 }
 
-impl Leaving {
+impl OutgoingMove {
     /// Builds the move steps that carry the next firing times of the stream's schedules.
     pub(super) fn schedules(&self, view: &View) -> Result<Vec<Command>, StorageError> {
         let (rows, mut commands) = (&view.cx.rows, Vec::new());

@@ -11,16 +11,16 @@ use super::rows::Rows;
 use super::stream::StreamState;
 use crate::command::StreamId;
 use crate::keys::deleted::{self, Bits, SEQS};
-use crate::keys::{Kind, of_stream};
+use crate::keys::{Kind, stream_prefix};
 
 /// Number of cached blocks above which the clean ones are evicted.
-const MAX_HELD: usize = 64;
+const MAX_CACHED_BLOCKS: usize = 64;
 
 /// Maximum recent deletions that are tracked individually.
 const MAX_RECENT: usize = 1024;
 
 /// A count over at most this many blocks uses point lookups; a wider one scans.
-const FEW: u64 = 4;
+const MAX_POINT_LOOKUPS: u64 = 4;
 
 /// Estimated checkpoint size of a block.
 const BLOCK_BYTES: usize = (SEQS / 8) as usize + 24;
@@ -29,19 +29,19 @@ const BLOCK_BYTES: usize = (SEQS / 8) as usize + 24;
 #[derive(Debug, Default)]
 pub(crate) struct Deleted {
     /// Dirty and recently used blocks, each with its dirty flag.
-    held: HashMap<u64, (Bits, bool)>,
-    pub(super) recent: Recent,
+    cached: HashMap<u64, (Bits, bool)>,
+    pub(super) recent: RecentDeletions,
 }
 
 /// The most recent interior deletions, and their total count. Not persisted.
 #[derive(Debug, Default)]
-pub(crate) struct Recent {
+pub(crate) struct RecentDeletions {
     count: u64,
     seqs: VecDeque<u64>,
 }
 
-impl Recent {
-    pub(super) fn note(&mut self, seq: u64) {
+impl RecentDeletions {
+    pub(super) fn push(&mut self, seq: u64) {
         if self.seqs.len() >= MAX_RECENT {
             self.seqs.pop_front();
         }
@@ -53,13 +53,13 @@ impl Recent {
 impl StreamState {
     /// Number of interior deletions since the state machine was opened.
     #[inline]
-    pub fn removals_inside(&self) -> u64 {
+    pub fn interior_deletion_count(&self) -> u64 {
         self.deleted.recent.count
     }
 
     /// Sequences of the last `count` interior deletions; `None` if not that many are tracked.
     #[inline]
-    pub fn removed_inside(&self, count: u64) -> Option<impl Iterator<Item = u64>> {
+    pub fn recent_interior_deletions(&self, count: u64) -> Option<impl Iterator<Item = u64>> {
         let seqs = &self.deleted.recent.seqs;
         let from = seqs.len().checked_sub(usize::try_from(count).ok()?)?;
         Some(seqs.range(from..).copied())
@@ -67,7 +67,7 @@ impl StreamState {
 }
 
 /// The result of marking a message as deleted.
-pub(crate) struct Set {
+pub(crate) struct MarkResult {
     /// Whether all 64 sequences in its bitmap word are now deleted.
     pub(crate) is_word_full: bool,
     pub(crate) changed_bytes: usize,
@@ -75,10 +75,15 @@ pub(crate) struct Set {
 
 impl Deleted {
     /// Marks a message as deleted.
-    pub(crate) fn set(&mut self, rows: &Rows, stream: StreamId, seq: u64) -> Result<Set, StorageError> {
-        let (bits, is_changed) = self.hold(rows, stream, seq / SEQS)?;
+    pub(crate) fn set(
+        &mut self,
+        rows: &Rows,
+        stream: StreamId,
+        seq: u64,
+    ) -> Result<MarkResult, StorageError> {
+        let (bits, is_changed) = self.load(rows, stream, seq / SEQS)?;
         bits.set(seq % SEQS);
-        Ok(Set {
+        Ok(MarkResult {
             is_word_full: bits.is_word_full(seq % SEQS),
             changed_bytes: if std::mem::replace(is_changed, true) {
                 0
@@ -102,12 +107,12 @@ impl Deleted {
             let start = block * SEQS;
             let (first, end) = (from.max(start) - start, (to + 1 - start).min(SEQS));
             if end - first == SEQS {
-                self.held.remove(&block);
+                self.cached.remove(&block);
                 let key = deleted::key(rows.group(), stream, block);
                 rows.put(key, Bits::full().encode());
                 continue;
             }
-            let (bits, is_changed) = self.hold(rows, stream, block)?;
+            let (bits, is_changed) = self.load(rows, stream, block)?;
             (first..end).for_each(|offset| bits.set(offset));
             if !std::mem::replace(is_changed, true) {
                 changed_bytes += BLOCK_BYTES;
@@ -116,18 +121,18 @@ impl Deleted {
         Ok(changed_bytes)
     }
 
-    fn hold(&mut self, rows: &Rows, stream: StreamId, block: u64) -> Result<&mut (Bits, bool), StorageError> {
-        match self.held.entry(block) {
-            Entry::Occupied(held) => Ok(held.into_mut()),
-            Entry::Vacant(place) => {
+    fn load(&mut self, rows: &Rows, stream: StreamId, block: u64) -> Result<&mut (Bits, bool), StorageError> {
+        match self.cached.entry(block) {
+            Entry::Occupied(cached) => Ok(cached.into_mut()),
+            Entry::Vacant(vacant) => {
                 let bits = stored(rows, stream, block)?.unwrap_or_else(Bits::new);
-                Ok(place.insert((bits, false)))
+                Ok(vacant.insert((bits, false)))
             }
         }
     }
 
     /// Caches the blocks of `from..=to`, so that lookups in that range read no rows.
-    pub(crate) fn hold_range(
+    pub(crate) fn load_range(
         &mut self,
         rows: &Rows,
         stream: StreamId,
@@ -135,29 +140,29 @@ impl Deleted {
         to: u64,
     ) -> Result<(), StorageError> {
         for block in from / SEQS..=to / SEQS {
-            self.hold(rows, stream, block)?;
+            self.load(rows, stream, block)?;
         }
         Ok(())
     }
 
     /// Adds the dirty blocks to a checkpoint batch.
     pub(crate) fn save(&self, batch: &mut Batch, group: u32, stream: StreamId) {
-        for (block, (bits, _)) in self.held.iter().filter(|(_, (_, is_changed))| *is_changed) {
+        for (block, (bits, _)) in self.cached.iter().filter(|(_, (_, is_changed))| *is_changed) {
             batch.put(deleted::key(group, stream, *block), bits.encode());
         }
     }
 
     /// Marks all blocks as clean after the checkpoint was written.
     pub(crate) fn written(&mut self) {
-        for (_, is_changed) in self.held.values_mut() {
+        for (_, is_changed) in self.cached.values_mut() {
             *is_changed = false;
         }
     }
 
     /// Evicts the clean blocks if the cache is over its limit.
-    pub(crate) fn forget(&mut self) {
-        if self.held.len() > MAX_HELD {
-            self.held.retain(|_, (_, is_changed)| *is_changed);
+    pub(crate) fn evict(&mut self) {
+        if self.cached.len() > MAX_CACHED_BLOCKS {
+            self.cached.retain(|_, (_, is_changed)| *is_changed);
         }
     }
 
@@ -166,11 +171,11 @@ impl Deleted {
         rows: &Rows,
         stream: StreamId,
         block: u64,
-        look: impl FnOnce(Option<&Bits>) -> R,
+        query: impl FnOnce(Option<&Bits>) -> R,
     ) -> Result<R, StorageError> {
-        match self.held.get(&block) {
-            Some((bits, _)) => Ok(look(Some(bits))),
-            None => Ok(look(stored(rows, stream, block)?.as_ref())),
+        match self.cached.get(&block) {
+            Some((bits, _)) => Ok(query(Some(bits))),
+            None => Ok(query(stored(rows, stream, block)?.as_ref())),
         }
     }
 
@@ -199,32 +204,34 @@ impl Deleted {
         if from > to {
             return Ok(0);
         }
-        let of = |block: u64, bits: &Bits| {
+        let count_in = |block: u64, bits: &Bits| {
             let start = from.max(block * SEQS) - block * SEQS;
             let end = (to + 1).min((block + 1) * SEQS) - block * SEQS;
             bits.count(start, end)
         };
         let (first, last) = (from / SEQS, to / SEQS);
         let mut count = 0;
-        if last - first < FEW {
+        if last - first < MAX_POINT_LOOKUPS {
             for block in first..=last {
-                count += self.with(rows, stream, block, |bits| bits.map_or(0, |bits| of(block, bits)))?;
+                count += self.with(rows, stream, block, |bits| {
+                    bits.map_or(0, |bits| count_in(block, bits))
+                })?;
             }
             return Ok(count);
         }
-        for (block, (bits, _)) in &self.held {
+        for (block, (bits, _)) in &self.cached {
             if (first..=last).contains(block) {
-                count += of(*block, bits);
+                count += count_in(*block, bits);
             }
         }
-        let prefix = of_stream(rows.group(), Kind::Deleted, stream);
+        let prefix = stream_prefix(rows.group(), Kind::Deleted, stream);
         let key = deleted::key(rows.group(), stream, first);
         rows.scan_prefix_from(&key, &prefix, |key, value| {
             let Some(block) = deleted::block_of(key).filter(|block| *block <= last) else {
                 return Ok(ControlFlow::Break(()));
             };
-            if !self.held.contains_key(&block) {
-                count += of(block, &decode(rows, value)?);
+            if !self.cached.contains_key(&block) {
+                count += count_in(block, &decode(rows, value)?);
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -232,33 +239,33 @@ impl Deleted {
     }
 
     /// Visits the deleted sequences in `from..=to` in order, until `visit` breaks.
-    pub(crate) fn each(
+    pub(crate) fn for_each(
         &self,
         rows: &Rows,
         stream: StreamId,
         from: u64,
         to: u64,
-        mut show: impl FnMut(u64) -> ControlFlow<()>,
+        mut visit: impl FnMut(u64) -> ControlFlow<()>,
     ) -> Result<(), StorageError> {
-        let mut show_all = |block: u64, bits: &Bits| {
+        let mut visit_block = |block: u64, bits: &Bits| {
             let start = block * SEQS;
-            let mut removed = bits.each(
+            let mut removed = bits.iter_set(
                 from.saturating_sub(start),
                 (to + 1).saturating_sub(start).min(SEQS),
             );
-            removed.try_for_each(|offset| show(start + offset))
+            removed.try_for_each(|offset| visit(start + offset))
         };
         let (first, last) = (from / SEQS, to / SEQS);
-        let mut held: Vec<_> = self
-            .held
+        let mut cached: Vec<_> = self
+            .cached
             .iter()
             .map(|(block, (bits, _))| (*block, bits))
             .collect();
-        held.retain(|(block, _)| (first..=last).contains(block));
-        held.sort_unstable_by_key(|(block, _)| *block);
-        let mut held = held.into_iter().peekable();
-        let mut is_over = false;
-        let prefix = of_stream(rows.group(), Kind::Deleted, stream);
+        cached.retain(|(block, _)| (first..=last).contains(block));
+        cached.sort_unstable_by_key(|(block, _)| *block);
+        let mut cached = cached.into_iter().peekable();
+        let mut is_stopped = false;
+        let prefix = stream_prefix(rows.group(), Kind::Deleted, stream);
         let key = deleted::key(rows.group(), stream, first);
         rows.scan_prefix_from(&key, &prefix, |key, value| {
             let Some(block) = deleted::block_of(key).filter(|block| *block <= last) else {
@@ -266,22 +273,22 @@ impl Deleted {
             };
             let mut flow = ControlFlow::Continue(());
             while flow.is_continue()
-                && let Some((block, bits)) = held.next_if(|(held, _)| *held < block)
+                && let Some((block, bits)) = cached.next_if(|(cached, _)| *cached < block)
             {
-                flow = show_all(block, bits);
+                flow = visit_block(block, bits);
             }
             if flow.is_continue() {
                 // A cached block is newer than its row.
-                flow = match held.next_if(|(held, _)| *held == block) {
-                    Some((_, bits)) => show_all(block, bits),
-                    None => show_all(block, &decode(rows, value)?),
+                flow = match cached.next_if(|(cached, _)| *cached == block) {
+                    Some((_, bits)) => visit_block(block, bits),
+                    None => visit_block(block, &decode(rows, value)?),
                 };
             }
-            is_over = flow.is_break();
+            is_stopped = flow.is_break();
             Ok(flow)
         })?;
-        if !is_over {
-            let _ = held.try_for_each(|(block, bits)| show_all(block, bits));
+        if !is_stopped {
+            let _ = cached.try_for_each(|(block, bits)| visit_block(block, bits));
         }
         Ok(())
     }
@@ -298,13 +305,13 @@ impl Deleted {
         if from / SEQS == end {
             return Ok(());
         }
-        self.held.retain(|block, _| *block >= end);
+        self.cached.retain(|block, _| *block >= end);
         // Blocks before `from` were dropped by earlier calls.
-        let behind = deleted::key(rows.group(), stream, end);
+        let end_key = deleted::key(rows.group(), stream, end);
         let mut keys = Vec::new();
         rows.scan(
             &deleted::key(rows.group(), stream, from / SEQS),
-            &behind,
+            &end_key,
             |key, _| {
                 keys.push(key.to_vec());
                 Ok(ControlFlow::Continue(()))
@@ -316,8 +323,8 @@ impl Deleted {
 
     /// Drops all blocks after the stream became empty.
     pub(crate) fn clear(&mut self, rows: &mut Rows, stream: StreamId) {
-        self.held.clear();
-        rows.delete_prefix(&of_stream(rows.group(), Kind::Deleted, stream));
+        self.cached.clear();
+        rows.delete_prefix(&stream_prefix(rows.group(), Kind::Deleted, stream));
     }
 }
 

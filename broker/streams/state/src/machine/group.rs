@@ -6,7 +6,7 @@ use mainstem_storage::StorageError;
 
 use super::MAX_SEQ;
 use super::context::Context;
-use super::publish::{Message, Place};
+use super::publish::{LogSlot, RecordInfo};
 use super::remove::limit;
 use super::stream::StreamState;
 use super::view::View;
@@ -14,7 +14,7 @@ use crate::command::{Conditions, Decoded, Group, Outcome, Publish, Rollup, Strea
 use crate::config::Discard;
 use crate::error::{Error, StoreRefusal};
 
-type Member<'a> = (Place, Publish<'a>, Message<'a>);
+type Member<'a> = (LogSlot, Publish<'a>, RecordInfo<'a>);
 
 /// The totals that the already checked messages of an atomic batch would add to the stream.
 #[derive(Default)]
@@ -38,22 +38,24 @@ impl View {
     pub(super) fn publish_group(
         &mut self,
         entry: &EntryReader<'_>,
-        place: Place,
+        slot: LogSlot,
         (id, group): (StreamId, Group),
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), StorageError> {
         let member = |ordinal: u32| match Decoded::decode(entry.command(ordinal as usize)?) {
-            Ok(Decoded::Publish(stream, publish)) if stream == id => {
-                Some((Place { ordinal, ..place }, publish, Message::of(&publish.record)?))
-            }
+            Ok(Decoded::Publish(stream, publish)) if stream == id => Some((
+                LogSlot { ordinal, ..slot },
+                publish,
+                RecordInfo::from_record(&publish.record)?,
+            )),
             _ => None,
         };
-        let members: Vec<_> = (place.ordinal + 1..)
+        let members: Vec<_> = (slot.ordinal + 1..)
             .take(group.count as usize)
             .map_while(member)
             .collect();
         let end = outcomes.len() + 1 + members.len();
-        let refusal = match self.here(id) {
+        let refusal = match self.resident(id) {
             Err(refused) => Some(refused),
             Ok(_) if members.len() != group.count as usize => Some(Outcome::Refused(Error::BadRequest)),
             Ok((stream, cx)) => {
@@ -79,8 +81,8 @@ impl StreamState {
         members: &[Member<'_>],
         outcomes: &mut Vec<Outcome>,
     ) -> Result<Option<Error>, StorageError> {
-        for (place, publish, _) in members {
-            match self.publish(cx, *place, publish)? {
+        for (slot, publish, _) in members {
+            match self.publish(cx, *slot, publish)? {
                 Outcome::Refused(error) => return Ok(Some(error)),
                 outcome => outcomes.push(outcome),
             }
@@ -114,12 +116,14 @@ impl StreamState {
             if needs_subjects {
                 *added.subjects.entry(message.subject).or_default() += 1;
             }
-            if let Some(refusal) = self.overflow(cx, &added, message.subject, publish.conditions.rollup)? {
+            if let Some(refusal) =
+                self.check_batch_limits(cx, &added, message.subject, publish.conditions.rollup)?
+            {
                 return Ok(Some(Error::StoreFailed(refusal)));
             }
         }
-        for (place, publish, message) in members {
-            outcomes.push(self.commit(cx, *place, publish, message)?);
+        for (slot, publish, message) in members {
+            outcomes.push(self.commit(cx, *slot, publish, message)?);
         }
         Ok(None)
     }
@@ -161,7 +165,7 @@ impl StreamState {
     }
 
     /// Checks the stream's limits against the batch so far, whose last message has this subject.
-    fn overflow(
+    fn check_batch_limits(
         &mut self,
         cx: &Context,
         added: &Added<'_>,

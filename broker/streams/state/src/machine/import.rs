@@ -5,7 +5,7 @@ use mainstem_storage::StorageError;
 use super::MAX_SEQ;
 use super::consumer::ConsumerState;
 use super::context::Context;
-use super::publish::{Message, Place};
+use super::publish::{LogSlot, RecordInfo};
 use super::stream::StreamState;
 use crate::command::{ConsumerId, Import, Outcome, Rollup};
 use crate::config::Discard;
@@ -15,8 +15,8 @@ use crate::keys::consumer::{self, ConsumerRow};
 /// The widest gap between two messages. Every 4,096 sequences of it cost a row.
 const MAX_GAP: u64 = 1 << 31;
 
-fn invalid(why: &'static str) -> Error {
-    Error::InvalidStream(why.into())
+fn invalid(reason: &'static str) -> Error {
+    Error::InvalidStream(reason.into())
 }
 
 impl StreamState {
@@ -34,13 +34,13 @@ impl StreamState {
     pub(super) fn import(
         &mut self,
         cx: &mut Context,
-        now: Place,
+        now: LogSlot,
         import: &Import<'_>,
     ) -> Result<Outcome, StorageError> {
         if let Some(error) = self.check_import(import) {
             return Ok(Outcome::Refused(error));
         }
-        let outcome = match import.record.as_ref().map(Message::of) {
+        let outcome = match import.record.as_ref().map(RecordInfo::from_record) {
             _ if import.seq <= self.last_seq => Outcome::Duplicate { seq: import.seq },
             None => self.import_gap(cx, import)?,
             Some(Some(message)) if message.count == 1 => self.import_message(cx, now, import, &message)?,
@@ -77,9 +77,9 @@ impl StreamState {
     fn import_message(
         &mut self,
         cx: &mut Context,
-        now: Place,
+        now: LogSlot,
         import: &Import<'_>,
-        message: &Message<'_>,
+        message: &RecordInfo<'_>,
     ) -> Result<Outcome, StorageError> {
         let conditions = &import.conditions;
         if import.is_mirror {
@@ -92,7 +92,7 @@ impl StreamState {
                 return self.import_gap(cx, import);
             }
             if self.config.discard == Discard::New
-                && let Some(refusal) = self.check_room(cx, now, message, conditions)?
+                && let Some(refusal) = self.check_capacity(cx, now, message, conditions)?
             {
                 return Ok(Outcome::Refused(Error::StoreFailed(refusal)));
             }
@@ -111,10 +111,10 @@ impl StreamState {
         }
         self.skip(cx, import.seq - 1)?;
         let timestamp_ns = import.timestamp_ns;
-        let seq = self.store(cx, Place { timestamp_ns, ..now }, message)?;
+        let seq = self.store(cx, LogSlot { timestamp_ns, ..now }, message)?;
         // The index of IDs needs ascending times, so it gets the time of the entry.
         match now.timestamp_ns.saturating_sub(timestamp_ns) < self.window_ns() {
-            true => self.note_id(cx, now, conditions, seq),
+            true => self.record_msg_id(cx, now, conditions, seq),
             false => self.last_msg_id = conditions.msg_id.into(),
         }
         self.roll_up(cx, conditions, message.subject, 1)?;
@@ -137,7 +137,7 @@ impl StreamState {
         if self.consumer(id).is_some() {
             return Outcome::Refused(Error::NotAvailable);
         }
-        let new = ConsumerState::taken(id, row);
+        let new = ConsumerState::from_unsaved_row(id, row);
         let old = self
             .consumer_named(&new.name)
             .map(|old| old.id)
@@ -153,7 +153,7 @@ impl StreamState {
         }
         cx.changed_bytes += new.row_bytes();
         self.add_consumer(new);
-        self.note_change(cx, |change| {
+        self.record_change(cx, |change| {
             change.consumers = true;
             change.consumers_configured.push(id);
         });

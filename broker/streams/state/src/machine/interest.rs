@@ -23,28 +23,28 @@ pub(crate) struct Interest(Trie<Ids>);
 
 impl Interest {
     pub(crate) fn add(&mut self, id: ConsumerId, filters: &Filters) {
-        for filter in each(filters) {
+        for filter in trie_filters(filters) {
             self.0.update(filter, |ids| ids.0.insert(id));
         }
     }
 
     pub(crate) fn remove(&mut self, id: ConsumerId, filters: &Filters) {
-        for filter in each(filters) {
+        for filter in trie_filters(filters) {
             self.0.update(filter, |ids| ids.0.remove(&id));
         }
     }
 
     /// Whether any consumer that matches the subject satisfies `predicate`.
-    pub(crate) fn is_any(&self, subject: &[u8], mut is_meant: impl FnMut(ConsumerId) -> bool) -> bool {
+    pub(crate) fn any_match(&self, subject: &[u8], mut predicate: impl FnMut(ConsumerId) -> bool) -> bool {
         let mut found = false;
         self.0.visit(subject, &mut |ids: &Ids| {
-            found = found || ids.0.iter().any(|id| is_meant(*id));
+            found = found || ids.0.iter().any(|id| predicate(*id));
         });
         found
     }
 }
 
-fn each(filters: &Filters) -> impl Iterator<Item = &[u8]> {
+fn trie_filters(filters: &Filters) -> impl Iterator<Item = &[u8]> {
     let all = filters.is_all().then_some(&b">"[..]);
     all.into_iter().chain(filters.iter())
 }

@@ -34,7 +34,7 @@ pub struct Padding {
 
 impl Padding {
     #[inline]
-    pub fn of(config: &StreamConfig) -> Self {
+    pub fn from_config(config: &StreamConfig) -> Self {
         Self {
             from: setting(config, PADDED_FROM_KEY),
         }
@@ -58,14 +58,14 @@ impl Padding {
 impl StreamState {
     /// The sum of the [weights](Padding::weight) of all messages.
     pub(super) fn weight(&self, rows: &Rows) -> Result<u64, StorageError> {
-        let padded = Padding::of(&self.config)
+        let padded = Padding::from_config(&self.config)
             .from
             .map_or(Ok(0), |from| self.count_from(rows, from))?;
         Ok(self.bytes.saturating_sub(padded * OVERHEAD_BYTES))
     }
 
     fn next_weight(&self, size: u64) -> u64 {
-        size.saturating_sub(Padding::of(&self.config).bytes(self.last_seq + 1))
+        size.saturating_sub(Padding::from_config(&self.config).bytes(self.last_seq + 1))
     }
 
     /// Whether even an empty queue would refuse a message of this size.
@@ -91,13 +91,13 @@ impl StreamState {
             let since_ns = now_ns.saturating_sub(consumer.config.ack_wait_ns.unsigned_abs() / 2);
             let examined = consumer.pending.values().take(MAX_EXAMINED);
             let held: Vec<u64> = examined
-                .filter(|of| of.delivered_ns > since_ns)
-                .map(|of| of.stream_seq)
+                .filter(|pending| pending.delivered_ns > since_ns)
+                .map(|pending| pending.stream_seq)
                 .collect();
             let others = consumer.pending.len().saturating_sub(MAX_EXAMINED) as u64;
             msgs = msgs.saturating_sub(held.len() as u64 + others);
             bytes = bytes.saturating_sub(others * (weight / self.msgs.max(1)));
-            let padding = Padding::of(&self.config);
+            let padding = Padding::from_config(&self.config);
             for seq in held {
                 if bytes > max_bytes
                     && let Some(position) = self.position(rows, seq)?

@@ -9,22 +9,22 @@ use mainstem_storage::{Liveness, StorageError};
 
 use super::GroupMachine;
 use super::view::View;
-use crate::command::{Conditions, Publish, Share, StreamId, record_in};
+use crate::command::{Conditions, Publish, Share, StreamId, record_at};
 use crate::keys::run::Run;
 
 /// Search hint for one stream: its messages at or after `log_position` have sequences from `seq` on, and earlier ones have lower
 /// sequences.
 #[derive(Default)]
-pub(super) struct Look {
+pub(super) struct SearchHint {
     /// Entry index and ordinal.
-    place: (u64, u32),
+    log_position: (u64, u32),
     seq: u64,
 }
 
 impl Liveness for GroupMachine {
     fn live_bytes(&self, range: Range<u64>) -> u64 {
         let end = self.log.bounds(self.group).next;
-        let bytes = self.look(|view| view.cx.live.bytes(&view.cx.rows, range.clone(), end));
+        let bytes = self.lookup(|view| view.cx.live.bytes(&view.cx.rows, range.clone(), end));
         bytes.unwrap_or_else(|error| {
             tracing::error!(group = self.group().0, %error, "cannot determine the live bytes in the log");
             u64::MAX
@@ -36,7 +36,7 @@ impl Liveness for GroupMachine {
         if data.is_empty() {
             return None;
         }
-        let stripped = self.look(|view| view.strip(index, &data));
+        let stripped = self.lookup(|view| view.strip(index, &data));
         match stripped {
             Ok(stripped) => stripped.and_then(|stripped| replace_payload(entry, &stripped)),
             Err(error) => {
@@ -51,7 +51,7 @@ impl GroupMachine {
     /// An entry that is stripped, with its batches written anew without their messages that were removed; `None`: it stays as it is.
     ///
     /// `rewrite` returns a batch's data without the messages of the given numbers, or `None` if that is no shorter.
-    pub fn thin(
+    pub fn compact_batches(
         &self,
         index: u64,
         entry: &Bytes,
@@ -59,15 +59,16 @@ impl GroupMachine {
     ) -> Option<Bytes> {
         let data = payload(entry);
         let reader = EntryReader::new(&data).ok()?;
-        let thin = |ordinal: usize| {
-            let (id, Record::Batch(batch)) = record_in(&reader, ordinal).ok()?? else {
+        let compact = |ordinal: usize| {
+            let (id, Record::Batch(batch)) = record_at(&reader, ordinal).ok()?? else {
                 return None;
             };
-            let gone = self.look(|view| view.gone_of(id, (index, ordinal as u32), batch.messages));
-            let gone = gone.ok().filter(|gone| !gone.is_empty())?;
-            let data = &rewrite(&batch, &gone)?;
+            let deleted =
+                self.lookup(|view| view.deleted_in_batch(id, (index, ordinal as u32), batch.messages));
+            let deleted = deleted.ok().filter(|deleted| !deleted.is_empty())?;
+            let data = &rewrite(&batch, &deleted)?;
             let (mut first_bytes, mut command) = (Vec::new(), Vec::new());
-            first_bytes.put_varint(batch.first_bytes() as u64);
+            first_bytes.put_varint(batch.original_bytes() as u64);
             let record = Record::Batch(Batch {
                 properties: &first_bytes,
                 data,
@@ -80,11 +81,11 @@ impl GroupMachine {
             .encode(id, &mut command);
             (command.len() < reader.command(ordinal)?.len()).then_some((ordinal, command))
         };
-        let mut thinned = (0..reader.count()).filter_map(thin).peekable();
-        thinned.peek()?;
+        let mut compacted = (0..reader.count()).filter_map(compact).peekable();
+        compacted.peek()?;
         let mut builder = EntryBuilder::new(reader.timestamp_ns());
         for ordinal in 0..reader.count() {
-            match thinned.next_if(|(at, _)| *at == ordinal) {
+            match compacted.next_if(|(at, _)| *at == ordinal) {
                 Some((_, command)) => builder.push(&command),
                 None => builder.push(reader.command(ordinal)?),
             }
@@ -96,18 +97,18 @@ impl GroupMachine {
 impl View {
     /// Offsets of the removed messages within a batch record. Empty unless the stream has transaction state, which proves that
     /// all nodes can read compacted batches.
-    fn gone_of(
+    fn deleted_in_batch(
         &mut self,
         id: StreamId,
         (index, ordinal): (u64, u32),
         messages: u32,
     ) -> Result<Vec<u64>, StorageError> {
-        let has_ledger = self.stream(id).is_some_and(|stream| stream.ledger.is_some());
-        let Some(first) = self.seq_at(id, index, ordinal)?.filter(|_| has_ledger) else {
+        let has_txn_state = self.stream(id).is_some_and(|stream| stream.txn_state.is_some());
+        let Some(first) = self.seq_at(id, index, ordinal)?.filter(|_| has_txn_state) else {
             return Ok(Vec::new());
         };
-        let gone = self.not_there(id, first..first + u64::from(messages))?;
-        Ok(gone.into_iter().map(|seq| seq - first).collect())
+        let deleted = self.missing_seqs(id, first..first + u64::from(messages))?;
+        Ok(deleted.into_iter().map(|seq| seq - first).collect())
     }
 
     /// Returns the entry with only the records that are still needed; `None` if there are none.
@@ -117,7 +118,7 @@ impl View {
         for ordinal in 0..entry.count() {
             if self.is_needed(index, ordinal as u32, &entry)? {
                 needed[ordinal] = true;
-                if let Some((_, share)) = entry.command(ordinal).and_then(Share::of) {
+                if let Some((_, share)) = entry.command(ordinal).and_then(Share::from_command) {
                     needed[ordinal.saturating_sub(share.distance)] = true;
                 }
             }
@@ -127,7 +128,7 @@ impl View {
     }
 
     fn is_needed(&mut self, index: u64, ordinal: u32, entry: &EntryReader<'_>) -> Result<bool, StorageError> {
-        let record = record_in(entry, ordinal as usize).map_err(|error| self.cx.bad_entry(index, &error))?;
+        let record = record_at(entry, ordinal as usize).map_err(|error| self.cx.bad_entry(index, &error))?;
         let Some((id, record)) = record else {
             return Ok(false);
         };
@@ -146,17 +147,20 @@ impl View {
     /// The first sequence of the record at a log position; `None` if it is no longer indexed or was never stored.
     fn seq_at(&mut self, id: StreamId, index: u64, ordinal: u32) -> Result<Option<u64>, StorageError> {
         let View {
-            streams, cx, looks, ..
+            streams,
+            cx,
+            search_hints: hints,
+            ..
         } = self;
         let Some(stream) = streams.get_mut(&id) else {
             return Ok(None);
         };
-        let look = looks.entry(id).or_default();
-        if look.place > (index, ordinal) {
-            *look = Look::default();
+        let hint = hints.entry(id).or_default();
+        if hint.log_position > (index, ordinal) {
+            *hint = SearchHint::default();
         }
-        let is_behind = |run: &Run| (run.index, run.last_ordinal()) < (index, ordinal);
-        let (mut low, mut high) = (look.seq.max(stream.first_seq), stream.last_seq + 1);
+        let is_before = |run: &Run| (run.index, run.last_ordinal()) < (index, ordinal);
+        let (mut low, mut high) = (hint.seq.max(stream.first_seq), stream.last_seq + 1);
         let (mut next, mut found) = (high, None);
         // Galloping search: entries are stripped in order, so the message is usually at or shortly after the hint.
         let mut step = 0;
@@ -164,7 +168,7 @@ impl View {
             let middle = low + step.min((high - low) / 2);
             step = 2 * step + 1;
             match stream.runs.run_from(&cx.rows, id, middle)? {
-                Some(run) if is_behind(&run) => low = run.last_seq() + 1,
+                Some(run) if is_before(&run) => low = run.last_seq() + 1,
                 run => {
                     high = middle;
                     next = run.map_or(next, |run| run.first_seq);
@@ -172,8 +176,8 @@ impl View {
                 }
             }
         }
-        *look = Look {
-            place: (index, ordinal + 1),
+        *hint = SearchHint {
+            log_position: (index, ordinal + 1),
             seq: found.map_or(low.max(next), |seq| seq + 1),
         };
         Ok(found)

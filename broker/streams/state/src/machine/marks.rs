@@ -5,20 +5,20 @@ use std::ops::ControlFlow;
 use mainstem_storage::StorageError;
 
 use super::context::Context;
-use super::depart::Leaving;
-use super::publish::{Message, Place};
+use super::move_out::OutgoingMove;
+use super::publish::{LogSlot, RecordInfo};
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
 use crate::command::{Command, Link, Outcome, Publish, SourceSeq, Step, StreamId};
 use crate::error::Error;
-use crate::keys::{Kind, mark, of_stream};
+use crate::keys::{Kind, mark, stream_prefix};
 
 impl StreamState {
     pub(super) fn publish_linked(
         &mut self,
         cx: &mut Context,
-        place: Place,
+        slot: LogSlot,
         mut publish: Publish<'_>,
         link: Link,
     ) -> Result<Outcome, StorageError> {
@@ -33,10 +33,10 @@ impl StreamState {
             return Ok(Outcome::Refused(Error::WrongLastSequence { last: last.seq }));
         }
         publish.conditions.link = None;
-        let size = Message::of(&publish.record).map_or(0, |message| self.size_of(&message));
+        let size = RecordInfo::from_record(&publish.record).map_or(0, |message| self.size_of(&message));
         let outcome = match size > self.byte_limit() || self.exceeds_ready_bytes(size) {
             true => Outcome::Refused(Error::MessageTooLarge),
-            false => self.publish(cx, place, &publish)?,
+            false => self.publish(cx, slot, &publish)?,
         };
         // A message that can never fit must not block those behind it.
         if !matches!(&outcome, Outcome::Refused(error) if !error.is_skipped_by_links()) {
@@ -82,12 +82,12 @@ impl View {
     }
 }
 
-impl Leaving {
+impl OutgoingMove {
     /// Builds the move steps for the stream's forwarding marks, outbox and schedules.
     pub fn marks(&self, view: &View) -> Result<Vec<Command>, StorageError> {
         let (rows, mut commands) = (&view.cx.rows, self.outbox(view)?);
         commands.extend(self.schedules(view)?);
-        let prefix = of_stream(rows.group(), Kind::Mark, self.stream);
+        let prefix = stream_prefix(rows.group(), Kind::Mark, self.stream);
         rows.scan_prefix_from(&prefix, &prefix, |key, value| {
             commands.push(self.step(Step::Mark {
                 source: mark::source_of(key),

@@ -17,85 +17,85 @@ use crate::command::StreamId;
 use crate::matching::Filters;
 
 /// Number of matches computed at once. Like the other limits, small in tests.
-const AHEAD: usize = if cfg!(test) { 8 } else { 512 };
+const MATCHES_PER_REFILL: usize = if cfg!(test) { 8 } else { 512 };
 
 /// Maximum cached filter sets across all streams, for sequential readers. The next constant is the limit for one-off lookups.
-const REMEMBERED: usize = if cfg!(test) { 2 } else { 1024 };
-const REMEMBERED_ONCE: usize = if cfg!(test) { 1 } else { 64 };
+const MAX_CACHED_FILTERS: usize = if cfg!(test) { 2 } else { 1024 };
+const MAX_CACHED_ONE_OFF_FILTERS: usize = if cfg!(test) { 1 } else { 64 };
 
 /// Within this distance of the stream's end, or of the start of a one-off lookup, messages are always scanned individually.
-const NEAR: u64 = if cfg!(test) { 4 } else { 256 };
+const LINEAR_SCAN_DISTANCE: u64 = if cfg!(test) { 4 } else { 256 };
 
 /// Maximum sequences covered by one scan.
-const LOOK: u64 = if cfg!(test) { 16 } else { 65_536 };
+const MAX_SCAN_SEQS: u64 = if cfg!(test) { 16 } else { 65_536 };
 
 /// Cost of reading a subject's row, in units of scanned messages.
 const SUBJECT_COST: u64 = 8;
 
 /// Number of refills before the cheaper strategy is chosen again.
-const PLAN_FOR: u32 = 64;
+const REFILLS_PER_PLAN: u32 = 64;
 
 /// Precomputed matches of one filter set.
 #[derive(Debug, Default)]
-struct Ahead {
+struct MatchBuffer {
     seqs: VecDeque<u64>,
     /// Start of the range for which `seqs` has all matches.
     from: u64,
     /// Inclusive end of that range.
     through: u64,
     plan: Plan,
-    plan_left: u32,
+    refills_left: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Plan {
     #[default]
     Merge,
-    Look,
+    Scan,
 }
 
 /// Precomputed matches, by stream and filter set.
 #[derive(Debug, Default)]
-struct Memory {
-    ahead: HashMap<StreamId, HashMap<Filters, Ahead>>,
+struct MatchCache {
+    by_stream: HashMap<StreamId, HashMap<Filters, MatchBuffer>>,
     len: usize,
 }
 
-impl Memory {
-    fn forget(&mut self, stream: StreamId) {
-        let gone = self.ahead.remove(&stream);
-        self.len -= gone.map_or(0, |gone| gone.len());
+impl MatchCache {
+    fn remove_stream(&mut self, stream: StreamId) {
+        let removed = self.by_stream.remove(&stream);
+        self.len -= removed.map_or(0, |removed| removed.len());
     }
 
-    fn holds(&self, stream: StreamId, filters: &Filters) -> bool {
-        let of_stream = self.ahead.get(&stream);
-        of_stream.is_some_and(|of_stream| of_stream.contains_key(filters))
+    fn contains(&self, stream: StreamId, filters: &Filters) -> bool {
+        let buffers = self.by_stream.get(&stream);
+        buffers.is_some_and(|buffers| buffers.contains_key(filters))
     }
 
-    fn of(&mut self, stream: StreamId, filters: &Filters, most: usize) -> &mut Ahead {
-        if !self.holds(stream, filters) {
-            if self.len >= most {
-                self.forget_one();
+    fn get_or_insert(&mut self, stream: StreamId, filters: &Filters, max: usize) -> &mut MatchBuffer {
+        if !self.contains(stream, filters) {
+            if self.len >= max {
+                self.evict_one();
             }
             self.len += 1;
-            let of_stream = self.ahead.entry(stream).or_default();
-            of_stream.insert(filters.clone(), Ahead::default());
+            let buffers = self.by_stream.entry(stream).or_default();
+            buffers.insert(filters.clone(), MatchBuffer::default());
         }
-        let of_stream = self.ahead.entry(stream).or_default();
-        of_stream.entry(filters.clone()).or_default()
+        let buffers = self.by_stream.entry(stream).or_default();
+        buffers.entry(filters.clone()).or_default()
     }
 
     /// Evicts an arbitrary filter set.
-    fn forget_one(&mut self) {
-        let Some((&stream, of_stream)) = self.ahead.iter_mut().next() else {
+    fn evict_one(&mut self) {
+        let Some((&stream, buffers)) = self.by_stream.iter_mut().next() else {
             return;
         };
-        if let Some(filters) = of_stream.keys().next().cloned() {
-            of_stream.remove(&filters);
+        if let Some(filters) = buffers.keys().next().cloned() {
+            buffers.remove(&filters);
             self.len -= 1;
         }
-        if of_stream.is_empty() {
-            self.ahead.remove(&stream);
+        if buffers.is_empty() {
+            self.by_stream.remove(&stream);
         }
     }
 }
@@ -103,16 +103,16 @@ impl Memory {
 /// Finds matching messages and caches the results.
 #[derive(Debug, Default)]
 pub(crate) struct Matcher {
-    going_on: Memory,
+    sequential: MatchCache,
     /// Separate cache for one-off lookups, so that they do not evict the entries of sequential readers.
-    once: Memory,
+    one_off: MatchCache,
 }
 
 impl Matcher {
     /// Drops the cached matches of a deleted stream.
-    pub(crate) fn forget(&mut self, stream: StreamId) {
-        self.going_on.forget(stream);
-        self.once.forget(stream);
+    pub(crate) fn remove_stream(&mut self, stream: StreamId) {
+        self.sequential.remove_stream(stream);
+        self.one_off.remove_stream(stream);
     }
 
     /// Like [`next`](Self::next), for a caller that will not continue from the result.
@@ -123,20 +123,20 @@ impl Matcher {
         filters: &Filters,
         from: u64,
     ) -> Result<Option<u64>, StorageError> {
-        if filters.is_all() || filters.literal().is_some() || self.going_on.holds(stream.id, filters) {
+        if filters.is_all() || filters.literal().is_some() || self.sequential.contains(stream.id, filters) {
             return self.next(cx, stream, filters, from);
         }
         let from = from.max(stream.first_seq);
-        if !self.once.holds(stream.id, filters) {
-            let (mut found, mut looked) = (VecDeque::new(), 0);
-            let end = stream.last_seq.min(from.saturating_add(NEAR));
-            stream.look(cx, filters, (from, end), 1, &mut found, &mut looked)?;
+        if !self.one_off.contains(stream.id, filters) {
+            let (mut found, mut scanned_to) = (VecDeque::new(), 0);
+            let end = stream.last_seq.min(from.saturating_add(LINEAR_SCAN_DISTANCE));
+            stream.scan_matches(cx, filters, (from, end), 1, &mut found, &mut scanned_to)?;
             if !found.is_empty() || end == stream.last_seq {
                 return Ok(found.pop_front());
             }
         }
-        self.once
-            .of(stream.id, filters, REMEMBERED_ONCE)
+        self.one_off
+            .get_or_insert(stream.id, filters, MAX_CACHED_ONE_OFF_FILTERS)
             .next(cx, stream, filters, from)
     }
 
@@ -154,8 +154,8 @@ impl Matcher {
         if let Some(subject) = filters.literal() {
             return stream.next_of_subject(cx, subject, from);
         }
-        self.going_on
-            .of(stream.id, filters, REMEMBERED)
+        self.sequential
+            .get_or_insert(stream.id, filters, MAX_CACHED_FILTERS)
             .next(cx, stream, filters, from.max(stream.first_seq))
     }
 }
@@ -180,7 +180,9 @@ impl StreamState {
         filters: &Filters,
     ) -> Result<Option<Position>, StorageError> {
         if !filters.are_literal() {
-            let near = self.first_seq.max((self.last_seq + 1).saturating_sub(NEAR));
+            let near = self
+                .first_seq
+                .max((self.last_seq + 1).saturating_sub(LINEAR_SCAN_DISTANCE));
             for seq in (near..=self.last_seq).rev() {
                 let Some(position) = self.position(&cx.rows, seq)? else {
                     continue;
@@ -205,35 +207,35 @@ impl StreamState {
 
     /// Scans the messages in `from..=end` for up to `limit` matches. `scanned_to` tracks the progress, even if an error ends the
     /// scan.
-    fn look(
+    fn scan_matches(
         &mut self,
         cx: &mut Context,
         filters: &Filters,
         (from, end): (u64, u64),
         limit: usize,
         found: &mut VecDeque<u64>,
-        looked: &mut u64,
+        scanned_to: &mut u64,
     ) -> Result<(), StorageError> {
         let mut seq = from;
         while let Some(live) = self.next_live(&cx.rows, seq)?.filter(|live| *live <= end) {
             seq = live + 1;
             let Some(position) = self.runs.position(&cx.rows, self.id, live)? else {
-                return Err(cx.lost(self.id, live));
+                return Err(cx.missing_from_index(self.id, live));
             };
             if filters.matches(&self.subject_at(cx, &position)?) {
                 found.push_back(live);
             }
-            *looked = live;
+            *scanned_to = live;
             if found.len() >= limit {
                 return Ok(());
             }
         }
-        *looked = end;
+        *scanned_to = end;
         Ok(())
     }
 }
 
-impl Ahead {
+impl MatchBuffer {
     fn next(
         &mut self,
         cx: &mut Context,
@@ -273,30 +275,37 @@ impl Ahead {
         filters: &Filters,
         from: u64,
     ) -> Result<(), StorageError> {
-        if stream.last_seq - from < NEAR {
-            return self.look(cx, stream, filters, from);
+        if stream.last_seq - from < LINEAR_SCAN_DISTANCE {
+            return self.scan(cx, stream, filters, from);
         }
-        if self.plan_left == 0 {
+        if self.refills_left == 0 {
             self.plan = plan(cx, stream, filters)?;
-            self.plan_left = PLAN_FOR;
+            self.refills_left = REFILLS_PER_PLAN;
         }
-        self.plan_left -= 1;
+        self.refills_left -= 1;
         match self.plan {
             Plan::Merge => self.merge(cx, stream, filters, from),
-            Plan::Look => self.look(cx, stream, filters, from),
+            Plan::Scan => self.scan(cx, stream, filters, from),
         }
     }
 
     /// Refills by scanning every message.
-    fn look(
+    fn scan(
         &mut self,
         cx: &mut Context,
         stream: &mut StreamState,
         filters: &Filters,
         from: u64,
     ) -> Result<(), StorageError> {
-        let end = stream.last_seq.min(from + LOOK);
-        stream.look(cx, filters, (from, end), AHEAD, &mut self.seqs, &mut self.through)
+        let end = stream.last_seq.min(from + MAX_SCAN_SEQS);
+        stream.scan_matches(
+            cx,
+            filters,
+            (from, end),
+            MATCHES_PER_REFILL,
+            &mut self.seqs,
+            &mut self.through,
+        )
     }
 
     /// Refills by merging the postings of all matching subjects.
@@ -311,9 +320,9 @@ impl Ahead {
         stream
             .subjects
             .scan(&cx.rows, stream.id, filters, |subject, row| {
-                let prefix = postings::blocks_of(&cx.rows, stream.id, subject);
+                let prefix = postings::block_prefix(&cx.rows, stream.id, subject);
                 postings::scan_postings(&cx.rows, &prefix, row, from, |seq| {
-                    let is_full = nearest.len() >= AHEAD;
+                    let is_full = nearest.len() >= MATCHES_PER_REFILL;
                     if is_full && nearest.peek().is_some_and(|farthest| seq > *farthest) {
                         return ControlFlow::Break(());
                     }
@@ -325,7 +334,7 @@ impl Ahead {
                 })?;
                 Ok(ControlFlow::Continue(()))
             })?;
-        self.through = match nearest.len() < AHEAD {
+        self.through = match nearest.len() < MATCHES_PER_REFILL {
             true => stream.last_seq,
             false => nearest.peek().copied().unwrap_or(stream.last_seq),
         };
@@ -343,9 +352,9 @@ fn plan(cx: &Context, stream: &StreamState, filters: &Filters) -> Result<Plan, S
         Ok(ControlFlow::Continue(()))
     })?;
     let merging = subjects.saturating_mul(SUBJECT_COST);
-    let looking = (AHEAD as u64).saturating_mul(stream.msgs) / matching.max(1);
-    Ok(if looking <= merging {
-        Plan::Look
+    let scanning = (MATCHES_PER_REFILL as u64).saturating_mul(stream.msgs) / matching.max(1);
+    Ok(if scanning <= merging {
+        Plan::Scan
     } else {
         Plan::Merge
     })

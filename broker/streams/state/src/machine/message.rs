@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mainstem_record::Record;
 
 use super::Position;
-use super::context::record_at;
+use super::context::record_at_position;
 
 /// A stored message. Its fields are slices of its log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl Message {
     /// batch.
     #[inline]
     pub fn read(entry: &Bytes, position: &Position) -> Option<Self> {
-        let (subject, headers, payload) = match record_at(entry, position)? {
+        let (subject, headers, payload) = match record_at_position(entry, position)? {
             Record::Native(native) => (native.subject, native.headers, native.payload),
             Record::Batch(batch) => (batch.subject, &[][..], batch.data),
             Record::Reference(_) => return None,

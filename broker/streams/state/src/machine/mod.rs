@@ -4,37 +4,35 @@
 //! other rows are read on demand. Applying an entry uses no clock and no node-local state. It reads the log when it needs the
 //! subject of an old message.
 
-mod ahead;
 mod apply;
-mod arrive;
+mod cached_read;
 mod consumer;
 mod consumers;
 mod context;
 mod counter;
 mod deadlines;
 mod deleted;
-mod depart;
-mod glance;
 mod group;
-mod held;
 mod import;
 mod interest;
-mod ledger;
 mod length;
-mod live;
+mod live_bytes;
 mod liveness;
 mod marks;
 mod matcher;
-mod mend;
 mod message;
+mod move_in;
+mod move_out;
+mod move_state;
 mod msg_ids;
 mod open;
 mod outbox;
-mod passage;
 mod postings;
+mod prefetch;
 mod publish;
 mod records;
 mod remove;
+mod repair;
 mod rows;
 mod runs;
 mod stream;
@@ -43,6 +41,8 @@ mod subjects;
 #[cfg(test)]
 mod tests;
 mod timed;
+mod transaction_state;
+mod usage;
 mod view;
 mod writers;
 
@@ -54,18 +54,18 @@ use mainstem_raft::{Machine, Reply, payload};
 use mainstem_storage::{Batch, GroupId, LogStore, StateStore, StorageError};
 use parking_lot::{Mutex, MutexGuard};
 
-pub use crate::keys::passage::Passage;
+pub use crate::keys::move_state::MoveState;
+pub use cached_read::{CacheMiss, MissHistory};
 pub use consumer::{Activity, ConsumerState};
 pub use context::Change;
 pub use deadlines::Due;
-pub use depart::{Commands, IdMark, Leaving};
-pub use glance::{Missed, Misses};
-pub use held::Grown;
 pub use length::Padding;
 pub use length::{MAX_READY_BYTES_KEY, MAX_READY_KEY, PADDED_FROM_KEY};
 pub use message::Message;
-pub use records::Span;
+pub use move_out::{Commands, IdMark, OutgoingMove};
+pub use records::RecordSpan;
 pub use stream::StreamState;
+pub use usage::UsageDelta;
 pub use view::View;
 pub use writers::WriterInfo;
 
@@ -127,8 +127,8 @@ impl GroupMachine {
     }
 
     /// Runs `query` with the state locked. Any disk reads happen under the lock.
-    pub fn with<R>(&self, look: impl FnOnce(&mut View) -> R) -> R {
-        look(&mut self.lock())
+    pub fn with<R>(&self, query: impl FnOnce(&mut View) -> R) -> R {
+        query(&mut self.lock())
     }
 
     /// Reads a log entry's payload, for [`Message::read`].
@@ -151,7 +151,7 @@ impl GroupMachine {
     fn lock(&self) -> MutexGuard<'_, View> {
         // The state is safe to access after a panic, because a panic in apply leaves it marked as broken.
         let view = self.state.lock();
-        view.cx.rows.patience.set(false);
+        view.cx.rows.read_mode.set_cache_only(false);
         view
     }
 }
@@ -185,7 +185,7 @@ impl Machine for GroupMachine {
         let cx = Context::new(self.group, Arc::clone(&self.log), Arc::clone(&self.store));
         let mut view = View::open(cx)?;
         let mut state = self.lock();
-        view.cx.held.replace(&state.cx.held);
+        view.cx.usage.inherit_reported(&state.cx.usage);
         *state = view;
         drop(state);
         (self.on_change)();

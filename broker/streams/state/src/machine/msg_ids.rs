@@ -6,10 +6,10 @@ use mainstem_storage::StorageError;
 
 use super::rows::Rows;
 use crate::command::StreamId;
-use crate::keys::msg_id::{self, Seen};
+use crate::keys::msg_id::{self, MsgIdRow};
 
 /// Buckets per duplicate window. IDs expire one bucket at a time.
-const BUCKETS: u64 = 4;
+const BUCKETS_PER_WINDOW: u64 = 4;
 
 /// Maximum IDs per stream. Beyond it, the oldest bucket is dropped early.
 const MAX_IDS: u64 = if cfg!(test) { 40_000 } else { 4_000_000 };
@@ -33,7 +33,7 @@ impl MsgIds {
         for (bucket, _) in self.buckets.iter().rev() {
             let key = msg_id::key(rows.group(), stream, *bucket, id);
             if let Some(value) = rows.get(&key)? {
-                let seen = Seen::decode(&value).map_err(|error| rows.damaged("message ID", error))?;
+                let seen = MsgIdRow::decode(&value).map_err(|error| rows.damaged("message ID", error))?;
                 let is_young = now_ns.saturating_sub(seen.timestamp_ns) < window_ns;
                 return Ok(is_young.then_some(seen.seq));
             }
@@ -46,17 +46,17 @@ impl MsgIds {
         rows: &mut Rows,
         stream: StreamId,
         id: &[u8],
-        seen: Seen,
+        seen: MsgIdRow,
         window_ns: u64,
     ) {
         let now_ns = seen.timestamp_ns;
-        self.forget(rows, stream, now_ns.saturating_sub(window_ns));
+        self.expire(rows, stream, now_ns.saturating_sub(window_ns));
         let bucket = match self.buckets.back_mut() {
             // A full bucket is closed early, or all IDs would be dropped together. IDs with the same timestamp stay in one
             // bucket.
             Some((first_ns, count))
-                if now_ns - *first_ns < window_ns / BUCKETS
-                    && (*count < MAX_IDS / BUCKETS || now_ns == *first_ns) =>
+                if now_ns - *first_ns < window_ns / BUCKETS_PER_WINDOW
+                    && (*count < MAX_IDS / BUCKETS_PER_WINDOW || now_ns == *first_ns) =>
             {
                 *count += 1;
                 *first_ns
@@ -70,12 +70,12 @@ impl MsgIds {
     }
 
     /// Adds an ID from a moved stream to its original bucket.
-    pub(super) fn take(
+    pub(super) fn insert_moved(
         &mut self,
         rows: &mut Rows,
         stream: StreamId,
         (bucket, id): (u64, &[u8]),
-        seen: Seen,
+        seen: MsgIdRow,
     ) -> Result<(), StorageError> {
         let key = msg_id::key(rows.group(), stream, bucket, id);
         if rows.get(&key)?.is_some() {
@@ -93,7 +93,7 @@ impl MsgIds {
     }
 
     /// Drops the buckets whose IDs all predate `before_ns`, and the oldest ones while over the limit.
-    fn forget(&mut self, rows: &mut Rows, stream: StreamId, before_ns: u64) {
+    fn expire(&mut self, rows: &mut Rows, stream: StreamId, before_ns: u64) {
         let mut total: u64 = self.buckets.iter().map(|(_, count)| count).sum();
         while let Some((bucket, count)) = self.buckets.front().copied() {
             // All IDs of a bucket are older than the start of the next.
@@ -106,7 +106,7 @@ impl MsgIds {
             }
             total -= count;
             self.buckets.pop_front();
-            rows.delete_prefix(&msg_id::of_bucket(rows.group(), stream, bucket));
+            rows.delete_prefix(&msg_id::bucket_prefix(rows.group(), stream, bucket));
         }
     }
 }

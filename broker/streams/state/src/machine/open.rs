@@ -11,32 +11,32 @@ use super::matcher::Matcher;
 use super::stream::StreamState;
 use super::view::View;
 use crate::command::StreamId;
-use crate::keys::ledger::{self, Ledger};
-use crate::keys::passage::PassageRow;
+use crate::keys::move_state::MoveStateRow;
 use crate::keys::stream::{StateRow, StreamRow};
-use crate::keys::{self, InvalidRow, Kind, consumer, group, of_kind, passage, stream};
+use crate::keys::transaction_state::{self, TransactionState};
+use crate::keys::{self, InvalidRow, Kind, consumer, group, kind_prefix, move_state, stream};
 
 /// Number of cached subjects above which the clean ones are evicted.
-const MAX_HELD: usize = 100_000;
+const MAX_CACHED_SUBJECTS: usize = 100_000;
 
 impl View {
     pub(super) fn open(mut cx: Context) -> Result<Self, StorageError> {
-        let number = cx.rows.group();
+        let group_id = cx.rows.group();
         let read_time =
             |value: &[u8]| group::decode(value).map_err(|error| cx.rows.damaged("last timestamp", error));
         let last_ns = cx
             .rows
-            .get(&group::key(number))?
+            .get(&group::key(group_id))?
             .map_or(Ok(0), |value| read_time(&value))?;
         let mut streams = Streams::default();
         cx.rows
-            .scan_prefix(&of_kind(number, Kind::Stream), |key, value| {
+            .scan_prefix(&kind_prefix(group_id, Kind::Stream), |key, value| {
                 let stream = read_stream(&cx, key, value)?;
                 streams.insert(stream.id, Box::new(stream));
                 Ok(ControlFlow::Continue(()))
             })?;
         cx.rows
-            .scan_prefix(&of_kind(number, Kind::Consumer), |key, value| {
+            .scan_prefix(&kind_prefix(group_id, Kind::Consumer), |key, value| {
                 let (stream, consumer) = read_consumer(&cx, key, value)?;
                 if let Some(stream) = streams.get_mut(&stream) {
                     stream.add_consumer(consumer);
@@ -44,7 +44,7 @@ impl View {
                 Ok(ControlFlow::Continue(()))
             })?;
         for stream in streams.values_mut() {
-            stream.count_held(&mut cx);
+            stream.update_usage(&mut cx);
             cx.has_counters |= stream.config.allow_msg_counter;
         }
         Ok(Self {
@@ -54,7 +54,7 @@ impl View {
             broken: None,
             matcher: Matcher::default(),
             commands_since_sweep: 0,
-            looks: Default::default(),
+            search_hints: Default::default(),
         })
     }
 
@@ -102,21 +102,27 @@ impl View {
     pub(super) fn sweep(&mut self) {
         self.commands_since_sweep = 0;
         for stream in self.streams.values_mut() {
-            stream.deleted.forget();
+            stream.deleted.evict();
         }
-        let held: usize = self.streams.values().map(|stream| stream.subjects.held()).sum();
-        if held > MAX_HELD {
+        let cached: usize = self
+            .streams
+            .values()
+            .map(|stream| stream.subjects.cached_count())
+            .sum();
+        if cached > MAX_CACHED_SUBJECTS {
             for stream in self.streams.values_mut() {
-                stream.subjects.forget();
+                stream.subjects.evict_clean();
             }
         }
     }
 
     /// Deletes all rows of a deleted stream.
     pub(super) fn delete_rows(&mut self, id: StreamId) {
-        let number = self.cx.rows.group();
-        for kind in keys::OF_STREAMS {
-            self.cx.rows.delete_prefix(&keys::of_stream(number, kind, id));
+        let group_id = self.cx.rows.group();
+        for kind in keys::STREAM_KINDS {
+            self.cx
+                .rows
+                .delete_prefix(&keys::stream_prefix(group_id, kind, id));
         }
     }
 }
@@ -130,14 +136,14 @@ fn read_stream(cx: &Context, key: &[u8], value: &[u8]) -> Result<StreamState, St
         .get(&stream::state_key(cx.rows.group(), id))?
         .ok_or_else(|| damaged(InvalidRow::Value))?;
     let state = StateRow::decode(&state).map_err(damaged)?;
-    let passage = match cx.rows.get(&passage::key(cx.rows.group(), id))? {
-        Some(value) => PassageRow::decode(&value).map_err(damaged)?,
-        None => PassageRow::default(),
+    let move_row = match cx.rows.get(&move_state::key(cx.rows.group(), id))? {
+        Some(value) => MoveStateRow::decode(&value).map_err(damaged)?,
+        None => MoveStateRow::default(),
     };
     let mut stream = StreamState::from_rows(id, row, state);
-    (stream.passage, stream.came_by) = (passage.passage, passage.came_by);
-    if let Some(value) = cx.rows.get(&ledger::key(cx.rows.group(), id))? {
-        stream.ledger = Some(Box::new(Ledger::decode(&value).map_err(damaged)?));
+    (stream.move_state, stream.arrival_move_id) = (move_row.state, move_row.arrival_move_id);
+    if let Some(value) = cx.rows.get(&transaction_state::key(cx.rows.group(), id))? {
+        stream.txn_state = Some(Box::new(TransactionState::decode(&value).map_err(damaged)?));
     }
     Ok(stream)
 }

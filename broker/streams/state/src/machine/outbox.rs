@@ -10,14 +10,14 @@ use mainstem_storage::StorageError;
 
 use super::MAX_SEQ;
 use super::context::Context;
-use super::depart::Leaving;
+use super::move_out::OutgoingMove;
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
 use crate::command::{Command, Cycle, Outcome, Step, StreamId};
 use crate::error::Error;
 use crate::keys::outbox::{OutboxRow, Totals, key, seq_of};
-use crate::keys::{Kind, of_stream};
+use crate::keys::{Kind, stream_prefix};
 
 /// Above this, the stream refuses messages that it would republish.
 const MAX_BYTES: u64 = 32 << 20;
@@ -127,7 +127,7 @@ impl StreamState {
     }
 
     /// Adds an outbox row from a move or an archive.
-    pub(super) fn take_outbox(
+    pub(super) fn receive_outbox_row(
         &self,
         cx: &mut Context,
         seq: u64,
@@ -183,7 +183,7 @@ impl StreamState {
 
     pub(super) fn clear_outbox(&self, cx: &mut Context) {
         cx.rows
-            .delete_prefix(&of_stream(cx.rows.group(), Kind::Outbox, self.id));
+            .delete_prefix(&stream_prefix(cx.rows.group(), Kind::Outbox, self.id));
     }
 }
 
@@ -194,7 +194,7 @@ impl View {
     }
 }
 
-impl Leaving {
+impl OutgoingMove {
     pub(super) fn outbox(&self, view: &View) -> Result<Vec<Command>, StorageError> {
         let rows = read(&view.cx.rows, self.stream, 1..=MAX_SEQ, u64::MAX)?;
         Ok(rows

@@ -10,11 +10,11 @@ use crate::keys;
 use crate::keys::posting::{self, Posting};
 use crate::keys::subject::SubjectRow;
 
-pub(super) fn block(rows: &Rows, value: &[u8]) -> Result<Vec<Posting>, StorageError> {
+pub(super) fn decode_block(rows: &Rows, value: &[u8]) -> Result<Vec<Posting>, StorageError> {
     posting::decode(value).map_err(|error| rows.damaged("postings", error))
 }
 
-pub(super) fn at(prefix: &[u8], seq: u64) -> Vec<u8> {
+pub(super) fn block_key(prefix: &[u8], seq: u64) -> Vec<u8> {
     let mut key = prefix.to_vec();
     key.extend_from_slice(&seq.to_be_bytes());
     key
@@ -47,13 +47,13 @@ pub(super) fn next_posting(
         return Ok(None);
     }
     if is_before_tail(row, from) {
-        if let Some((_, value)) = rows.last_to(&at(prefix, from), prefix)?
-            && let Some(seq) = next_in(&block(rows, &value)?, from)
+        if let Some((_, value)) = rows.last_to(&block_key(prefix, from), prefix)?
+            && let Some(seq) = next_in(&decode_block(rows, &value)?, from)
         {
             return Ok(Some(seq));
         }
-        if let Some((_, value)) = rows.first_from(&at(prefix, from), prefix)?
-            && let Some(seq) = next_in(&block(rows, &value)?, from)
+        if let Some((_, value)) = rows.first_from(&block_key(prefix, from), prefix)?
+            && let Some(seq) = next_in(&decode_block(rows, &value)?, from)
         {
             return Ok(Some(seq));
         }
@@ -67,13 +67,13 @@ pub(crate) fn scan_postings(
     prefix: &[u8],
     row: &SubjectRow,
     from: u64,
-    mut show: impl FnMut(u64) -> ControlFlow<()>,
+    mut visit: impl FnMut(u64) -> ControlFlow<()>,
 ) -> Result<(), StorageError> {
     let from = from.max(row.first);
-    let mut show_all = |postings: &[Posting]| {
+    let mut visit_all = |postings: &[Posting]| {
         for posting in postings.iter().filter(|posting| posting.end() > from) {
             for seq in posting.first.max(from)..posting.end() {
-                if show(seq).is_break() {
+                if visit(seq).is_break() {
                     return ControlFlow::Break(());
                 }
             }
@@ -81,11 +81,11 @@ pub(crate) fn scan_postings(
         ControlFlow::Continue(())
     };
     if is_before_tail(row, from) {
-        let first = rows.last_to(&at(prefix, from), prefix)?;
-        let key = first.map_or_else(|| at(prefix, from), |(key, _)| key);
+        let first = rows.last_to(&block_key(prefix, from), prefix)?;
+        let key = first.map_or_else(|| block_key(prefix, from), |(key, _)| key);
         let mut ended = false;
         rows.scan_prefix_from(&key, prefix, |_, value| {
-            let flow = show_all(&block(rows, value)?);
+            let flow = visit_all(&decode_block(rows, value)?);
             ended = flow.is_break();
             Ok(flow)
         })?;
@@ -93,7 +93,7 @@ pub(crate) fn scan_postings(
             return Ok(());
         }
     }
-    let _ = show_all(&row.tail);
+    let _ = visit_all(&row.tail);
     Ok(())
 }
 
@@ -112,10 +112,10 @@ pub(crate) fn count_postings(
     }
     let mut count = count_in(&row.tail, from);
     if is_before_tail(row, from) {
-        let first = rows.last_to(&at(prefix, from), prefix)?;
-        let key = first.map_or_else(|| at(prefix, from), |(key, _)| key);
+        let first = rows.last_to(&block_key(prefix, from), prefix)?;
+        let key = first.map_or_else(|| block_key(prefix, from), |(key, _)| key);
         rows.scan_prefix_from(&key, prefix, |_, value| {
-            count += count_in(&block(rows, value)?, from);
+            count += count_in(&decode_block(rows, value)?, from);
             Ok(ControlFlow::Continue(()))
         })?;
     }
@@ -138,16 +138,16 @@ pub(crate) fn last_posting_to(
     if let Some(seq) = last(&row.tail) {
         return Ok(Some(seq));
     }
-    let mut key = at(prefix, to);
+    let mut key = block_key(prefix, to);
     // A block whose first messages were removed starts above its key, so the result may be in the previous block.
     for _ in 0..2 {
         let Some((found, value)) = rows.last_to(&key, prefix)? else {
             break;
         };
-        if let Some(seq) = last(&block(rows, &value)?) {
+        if let Some(seq) = last(&decode_block(rows, &value)?) {
             return Ok(Some(seq));
         }
-        key = at(prefix, posting::first_of(&found).saturating_sub(1));
+        key = block_key(prefix, posting::first_of(&found).saturating_sub(1));
     }
     Ok(None)
 }
@@ -160,13 +160,15 @@ pub(super) fn last_posting(
     if let Some(newest) = row.tail.last() {
         return Ok(Some(newest.end() - 1));
     }
-    let newest = rows.last_to(&at(prefix, u64::MAX), prefix)?;
+    let newest = rows.last_to(&block_key(prefix, u64::MAX), prefix)?;
     let Some((_, value)) = newest else { return Ok(None) };
-    Ok(block(rows, &value)?.last().map(|posting| posting.end() - 1))
+    Ok(decode_block(rows, &value)?
+        .last()
+        .map(|posting| posting.end() - 1))
 }
 
 /// Removes a sequence from a posting list, splitting its run if needed.
-fn take_out(postings: &mut Vec<Posting>, seq: u64) {
+fn remove_seq(postings: &mut Vec<Posting>, seq: u64) {
     let at = postings.partition_point(|posting| posting.end() <= seq);
     let Some(posting) = postings.get_mut(at).filter(|posting| posting.first <= seq) else {
         return;
@@ -201,14 +203,14 @@ pub(super) fn remove_posting(
     seq: u64,
 ) -> Result<(), StorageError> {
     if !is_before_tail(row, seq) {
-        take_out(&mut row.tail, seq);
+        remove_seq(&mut row.tail, seq);
         return Ok(());
     }
-    let Some((key, value)) = rows.last_to(&at(prefix, seq), prefix)? else {
+    let Some((key, value)) = rows.last_to(&block_key(prefix, seq), prefix)? else {
         return Ok(());
     };
-    let mut postings = block(rows, &value)?;
-    take_out(&mut postings, seq);
+    let mut postings = decode_block(rows, &value)?;
+    remove_seq(&mut postings, seq);
     match postings.is_empty() {
         true => {
             row.blocks -= 1;
@@ -221,6 +223,6 @@ pub(super) fn remove_posting(
 }
 
 /// Key prefix of a subject's blocks.
-pub(crate) fn blocks_of(rows: &Rows, stream: StreamId, subject: &[u8]) -> Vec<u8> {
-    keys::posting::of_subject(rows.group(), stream, subject)
+pub(crate) fn block_prefix(rows: &Rows, stream: StreamId, subject: &[u8]) -> Vec<u8> {
+    keys::posting::subject_prefix(rows.group(), stream, subject)
 }

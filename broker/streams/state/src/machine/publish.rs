@@ -12,7 +12,7 @@ use super::{MAX_SEQ, Padding, Position};
 use crate::command::{Conditions, Outcome, Publish, Rollup};
 use crate::config::{Discard, Retention, Storage};
 use crate::error::{Error, StoreRefusal};
-use crate::keys::msg_id::Seen;
+use crate::keys::msg_id::MsgIdRow;
 use crate::keys::run::Run;
 use crate::matching::{Filters, is_literal};
 
@@ -26,25 +26,25 @@ const STATE_BYTES: usize = 128;
 
 /// The log position and timestamp of the command being applied.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct LogSlot {
     pub(super) index: u64,
     pub(super) ordinal: u32,
     pub(super) timestamp_ns: u64,
 }
 
 /// The parts of a record that apply needs.
-pub(super) struct Message<'a> {
+pub(super) struct RecordInfo<'a> {
     pub(super) subject: &'a [u8],
     pub(super) headers: &'a [u8],
     pub(super) properties: &'a [u8],
     body_len: usize,
     /// Number of sequences that the record takes.
     pub(super) count: u32,
-    whole: bool,
+    is_batch: bool,
 }
 
-impl<'a> Message<'a> {
-    pub(super) fn of(record: &Record<'a>) -> Option<Self> {
+impl<'a> RecordInfo<'a> {
+    pub(super) fn from_record(record: &Record<'a>) -> Option<Self> {
         match record {
             Record::Native(native) => Some(Self {
                 subject: native.subject,
@@ -52,15 +52,15 @@ impl<'a> Message<'a> {
                 properties: native.properties,
                 body_len: native.payload.len(),
                 count: 1,
-                whole: false,
+                is_batch: false,
             }),
             Record::Batch(batch) => Some(Self {
                 subject: batch.subject,
                 headers: &[],
                 properties: &[],
-                body_len: batch.first_bytes(),
+                body_len: batch.original_bytes(),
                 count: batch.messages.max(1),
-                whole: true,
+                is_batch: true,
             }),
             Record::Reference(_) => None,
         }
@@ -79,8 +79,8 @@ impl<'a> Message<'a> {
 
 impl StreamState {
     /// The bytes accounted for the next message.
-    pub(super) fn size_of(&self, message: &Message<'_>) -> u64 {
-        let padding = Padding::of(&self.config).bytes(self.last_seq + 1) * u64::from(message.count);
+    pub(super) fn size_of(&self, message: &RecordInfo<'_>) -> u64 {
+        let padding = Padding::from_config(&self.config).bytes(self.last_seq + 1) * u64::from(message.count);
         message
             .size(self.config.storage)
             .max(message.body_len as u64 + padding)
@@ -90,26 +90,26 @@ impl StreamState {
     pub(super) fn publish(
         &mut self,
         cx: &mut Context,
-        place: Place,
+        slot: LogSlot,
         publish: &Publish<'_>,
     ) -> Result<Outcome, StorageError> {
-        let Some(message) = Message::of(&publish.record) else {
+        let Some(message) = RecordInfo::from_record(&publish.record) else {
             return Ok(Outcome::Refused(Error::BadRequest));
         };
         let conditions = &publish.conditions;
         if let Some(link) = conditions.link {
-            return self.publish_linked(cx, place, *publish, link);
+            return self.publish_linked(cx, slot, *publish, link);
         }
-        if let Some(outcome) = self.admit(cx, place, publish, &message)? {
+        if let Some(outcome) = self.admit(cx, slot, publish, &message)? {
             return Ok(outcome);
         }
         if self.config.discard == Discard::New
             && self.has_interest_in(message.subject)
-            && let Some(refusal) = self.check_room(cx, place, &message, conditions)?
+            && let Some(refusal) = self.check_capacity(cx, slot, &message, conditions)?
         {
             return Ok(Outcome::Refused(Error::StoreFailed(refusal)));
         }
-        self.commit(cx, place, publish, &message)
+        self.commit(cx, slot, publish, &message)
     }
 
     /// Checks everything except capacity. Returns the outcome if the message must not be stored. Leaves the stream unchanged.
@@ -117,9 +117,9 @@ impl StreamState {
     pub(super) fn admit(
         &mut self,
         cx: &mut Context,
-        place: Place,
+        slot: LogSlot,
         publish: &Publish<'_>,
-        message: &Message<'_>,
+        message: &RecordInfo<'_>,
     ) -> Result<Option<Outcome>, StorageError> {
         let conditions = &publish.conditions;
         if self.config.sealed {
@@ -129,7 +129,7 @@ impl StreamState {
             return Ok(Some(Outcome::Refused(error)));
         }
         if !conditions.is_none()
-            && let Some(outcome) = self.check(cx, place, message, conditions)?
+            && let Some(outcome) = self.check_conditions(cx, slot, message, conditions)?
         {
             return Ok(Some(outcome));
         }
@@ -149,14 +149,14 @@ impl StreamState {
         }
         if self.config.allow_msg_counter {
             return Ok(self
-                .check_basis(cx, place, message.subject, conditions)?
+                .check_basis(cx, slot, message.subject, conditions)?
                 .map(Outcome::Refused));
         }
         Ok(None)
     }
 
     pub(super) fn has_interest_in(&self, subject: &[u8]) -> bool {
-        self.config.retention != Retention::Interest || self.interest.is_any(subject, |_| true)
+        self.config.retention != Retention::Interest || self.interest.any_match(subject, |_| true)
     }
 
     /// Stores an admitted message. It never refuses, because an atomic batch may already be partly stored.
@@ -164,35 +164,35 @@ impl StreamState {
     pub(super) fn commit(
         &mut self,
         cx: &mut Context,
-        place: Place,
+        slot: LogSlot,
         publish: &Publish<'_>,
-        message: &Message<'_>,
+        message: &RecordInfo<'_>,
     ) -> Result<Outcome, StorageError> {
         let conditions = &publish.conditions;
         if let Some(subject) = self.cancelled_by(message) {
             self.purge_schedule(cx, subject)?;
         }
         if !self.has_interest_in(message.subject) {
-            return self.pass_over(cx, place, message, conditions);
+            return self.skip_unwanted(cx, slot, message, conditions);
         }
-        self.enqueue_republish(cx, self.last_seq + 1, place.timestamp_ns, &publish.record)?;
+        self.enqueue_republish(cx, self.last_seq + 1, slot.timestamp_ns, &publish.record)?;
         let is_only = || self.sole_subject.as_deref() == Some(message.subject);
         if conditions.rollup == Rollup::All || (conditions.rollup == Rollup::Subject && is_only()) {
             // Remove all older messages in one step first: removing them individually after the store would stall the group.
             self.remove_all(cx, self.last_seq)?;
         }
-        let seq = self.store(cx, place, message)?;
-        self.note_id(cx, place, conditions, seq);
+        let seq = self.store(cx, slot, message)?;
+        self.record_msg_id(cx, slot, conditions, seq);
         self.roll_up(cx, conditions, message.subject, u64::from(message.count))?;
         Ok(Outcome::Stored { seq })
     }
 
     /// Checks a publish's conditions, in the same order as nats-server.
-    fn check(
+    fn check_conditions(
         &mut self,
         cx: &mut Context,
-        place: Place,
-        message: &Message<'_>,
+        slot: LogSlot,
+        message: &RecordInfo<'_>,
         conditions: &Conditions<'_>,
     ) -> Result<Option<Outcome>, StorageError> {
         let refused = |error| Ok(Some(Outcome::Refused(error)));
@@ -207,7 +207,7 @@ impl StreamState {
             _ if self.config.allow_msg_counter => {}
             Some(expected) => {
                 let subject = conditions.expected_subject.unwrap_or(message.subject);
-                let last = self.last_of(cx, subject)?;
+                let last = self.last_matching_seq(cx, subject)?;
                 if last != expected {
                     return refused(Error::WrongLastSequence { last });
                 }
@@ -225,13 +225,9 @@ impl StreamState {
         }
         if !conditions.msg_id.is_empty() {
             let window_ns = self.window_ns();
-            let seen = self.msg_ids.get(
-                &cx.rows,
-                self.id,
-                conditions.msg_id,
-                window_ns,
-                place.timestamp_ns,
-            )?;
+            let seen =
+                self.msg_ids
+                    .get(&cx.rows, self.id, conditions.msg_id, window_ns, slot.timestamp_ns)?;
             if let Some(seq) = seen {
                 return Ok(Some(Outcome::Duplicate { seq }));
             }
@@ -252,7 +248,7 @@ impl StreamState {
     }
 
     /// The last sequence that matches a subject or filter; 0 if there is none.
-    fn last_of(&mut self, cx: &mut Context, subject: &[u8]) -> Result<u64, StorageError> {
+    fn last_matching_seq(&mut self, cx: &mut Context, subject: &[u8]) -> Result<u64, StorageError> {
         if is_literal(subject) {
             let summary = self.subjects.summary(&cx.rows, self.id, subject)?;
             return Ok(summary.map_or(0, |(_, _, last)| last.seq));
@@ -265,7 +261,7 @@ impl StreamState {
         self.config.duplicate_window_ns.try_into().unwrap_or(0)
     }
 
-    pub(super) fn check_size(&self, message: &Message<'_>) -> Option<Error> {
+    pub(super) fn check_size(&self, message: &RecordInfo<'_>) -> Option<Error> {
         let max = limit(self.config.max_msg_size.into());
         if (message.headers.len() + message.body_len) as u64 > max {
             return Some(Error::MessageTooLarge);
@@ -276,20 +272,20 @@ impl StreamState {
     }
 
     /// Checks whether a message fits within the limits of a `Discard::New` stream.
-    pub(super) fn check_room(
+    pub(super) fn check_capacity(
         &mut self,
         cx: &mut Context,
-        place: Place,
-        message: &Message<'_>,
+        slot: LogSlot,
+        message: &RecordInfo<'_>,
         conditions: &Conditions<'_>,
     ) -> Result<Option<StoreRefusal>, StorageError> {
-        let max_of_subject = limit(self.config.max_msgs_per_subject);
-        let summary = match max_of_subject {
+        let max_per_subject = limit(self.config.max_msgs_per_subject);
+        let summary = match max_per_subject {
             u64::MAX => None,
             _ => self.subjects.summary(&cx.rows, self.id, message.subject)?,
         };
         // A subject at its limit drops its oldest message for the new one.
-        let replaced = summary.filter(|(count, ..)| *count >= max_of_subject);
+        let replaced = summary.filter(|(count, ..)| *count >= max_per_subject);
         if replaced.is_some() && self.config.discard_new_per_subject && conditions.rollup == Rollup::None {
             return Ok(Some(StoreRefusal::MaxMsgsPerSubject));
         }
@@ -309,18 +305,18 @@ impl StreamState {
                 return Ok(Some(StoreRefusal::MaxBytes));
             }
         }
-        self.check_ready(&cx.rows, size, place.timestamp_ns)
+        self.check_ready(&cx.rows, size, slot.timestamp_ns)
     }
 
     /// Appends a message and enforces the stream's limits. Returns the message's last sequence.
     pub(super) fn store(
         &mut self,
         cx: &mut Context,
-        place: Place,
-        message: &Message<'_>,
+        slot: LogSlot,
+        message: &RecordInfo<'_>,
     ) -> Result<u64, StorageError> {
         let was_within = self.is_within_limits();
-        let pushed = self.append(cx, place, message)?;
+        let pushed = self.append(cx, slot, message)?;
         if pushed.count > limit(self.config.max_msgs_per_subject) {
             // Fast path: usually the subject's only previous message is replaced, and its position is already known.
             let mut count = pushed.count;
@@ -334,7 +330,7 @@ impl StreamState {
         }
         let seq = self.last_seq;
         // Remove the excess that this message caused completely. An excess that existed before is removed in bounded steps.
-        while !self.enforce_limits(cx)?.is_all && was_within {}
+        while !self.enforce_limits(cx)?.is_complete && was_within {}
         Ok(seq)
     }
 
@@ -342,8 +338,8 @@ impl StreamState {
     pub(super) fn append(
         &mut self,
         cx: &mut Context,
-        place: Place,
-        message: &Message<'_>,
+        slot: LogSlot,
+        message: &RecordInfo<'_>,
     ) -> Result<Pushed, StorageError> {
         let count = u64::from(message.count);
         let size = u32::try_from(self.size_of(message) / count).unwrap_or(u32::MAX);
@@ -351,18 +347,18 @@ impl StreamState {
         let seq = self.last_seq + count;
         let position = Position {
             seq,
-            index: place.index,
-            ordinal: place.ordinal,
+            index: slot.index,
+            ordinal: slot.ordinal,
             part: message.count - 1,
             size,
-            timestamp_ns: place.timestamp_ns,
+            timestamp_ns: slot.timestamp_ns,
         };
         let pushed = self
             .subjects
             .push(&mut cx.rows, self.id, message.subject, position, count - 1)?;
         self.num_subjects += u64::from(pushed.is_new);
         if pushed.is_new {
-            self.subject_came(message.subject);
+            self.on_new_subject(message.subject);
             let is_sole = self.num_subjects == 1;
             self.sole_subject = is_sole.then(|| Bytes::copy_from_slice(message.subject));
         }
@@ -371,22 +367,22 @@ impl StreamState {
             Run {
                 first_seq: first,
                 len: message.count,
-                index: place.index,
-                ordinal: place.ordinal,
-                whole: message.whole,
+                index: slot.index,
+                ordinal: slot.ordinal,
+                is_batch: message.is_batch,
                 size,
-                timestamp_ns: place.timestamp_ns,
+                timestamp_ns: slot.timestamp_ns,
             },
         )?;
         cx.changed_bytes +=
             pushed.changed_bytes + RUN_BYTES + if self.state_changed { 0 } else { STATE_BYTES };
-        cx.live.add(place.index, u64::from(size) * count);
+        cx.live.add(slot.index, u64::from(size) * count);
         self.state_changed = true;
         self.msgs += count;
         self.bytes += u64::from(size) * count;
-        self.note_messages(cx, |change| change.stored = true);
+        self.record_message_change(cx, |change| change.stored = true);
         self.last_seq = seq;
-        self.last_ns = place.timestamp_ns;
+        self.last_ns = slot.timestamp_ns;
         if self.config.is_timed() {
             self.index_appended(cx, &position, message)?;
         }
@@ -398,7 +394,7 @@ impl StreamState {
             for run in &self.runs.tail {
                 let first = run.first_seq.max(self.first_seq);
                 self.deleted
-                    .hold_range(&cx.rows, self.id, first, run.last_seq())?;
+                    .load_range(&cx.rows, self.id, first, run.last_seq())?;
             }
             let (deleted, id, first_seq) = (&self.deleted, self.id, self.first_seq);
             self.runs.retain_tail(|run| {
@@ -412,26 +408,32 @@ impl StreamState {
     }
 
     /// Consumes the sequences of a message that no consumer of an interest stream wants, without storing it.
-    fn pass_over(
+    fn skip_unwanted(
         &mut self,
         cx: &mut Context,
-        place: Place,
-        message: &Message<'_>,
+        slot: LogSlot,
+        message: &RecordInfo<'_>,
         conditions: &Conditions<'_>,
     ) -> Result<Outcome, StorageError> {
         for _ in 0..message.count {
             self.leave_gap(cx)?;
         }
-        self.last_ns = place.timestamp_ns;
+        self.last_ns = slot.timestamp_ns;
         cx.changed_bytes += if self.state_changed { 0 } else { STATE_BYTES };
         self.state_changed = true;
         let seq = self.last_seq;
-        self.note_id(cx, place, conditions, seq);
+        self.record_msg_id(cx, slot, conditions, seq);
         self.roll_up(cx, conditions, message.subject, 0)?;
         Ok(Outcome::Stored { seq })
     }
 
-    pub(super) fn note_id(&mut self, cx: &mut Context, place: Place, conditions: &Conditions<'_>, seq: u64) {
+    pub(super) fn record_msg_id(
+        &mut self,
+        cx: &mut Context,
+        slot: LogSlot,
+        conditions: &Conditions<'_>,
+        seq: u64,
+    ) {
         // Usually both IDs are empty. Avoid comparing them then: a zero-length `memcmp` at a dangling pointer causes a
         // suppressed CPU fault, which takes 150 ns.
         if conditions.msg_id.is_empty() {
@@ -445,9 +447,9 @@ impl StreamState {
         if window_ns == 0 {
             return;
         }
-        let seen = Seen {
+        let seen = MsgIdRow {
             seq,
-            timestamp_ns: place.timestamp_ns,
+            timestamp_ns: slot.timestamp_ns,
         };
         self.msg_ids
             .insert(&mut cx.rows, self.id, conditions.msg_id, seen, window_ns);
@@ -466,7 +468,7 @@ impl StreamState {
             Rollup::All => Filters::all(),
         };
         // A rollup takes effect together with its message, however many messages it removes.
-        while !self.purge(cx, &filters, 0, keep)?.is_all {}
+        while !self.purge(cx, &filters, 0, keep)?.is_complete {}
         self.skip_removed(cx)
     }
 }

@@ -10,16 +10,16 @@ use crate::command::StreamId;
 
 /// A record that still has at least one live message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct RecordSpan {
     /// Position of the first requested message in the record.
     pub position: Position,
     /// First sequence that the record covers.
     pub first_seq: u64,
     pub last_seq: u64,
     /// Whether the record is a batch.
-    pub is_whole: bool,
+    pub is_batch: bool,
     /// The record's sequences whose messages were removed.
-    pub gone: Vec<u64>,
+    pub deleted: Vec<u64>,
 }
 
 impl View {
@@ -29,37 +29,38 @@ impl View {
         &mut self,
         id: StreamId,
         from: u64,
-        (most, bytes): (usize, u64),
-    ) -> Result<Vec<Span>, StorageError> {
+        (max_records, bytes): (usize, u64),
+    ) -> Result<Vec<RecordSpan>, StorageError> {
         let (mut found, mut found_bytes, mut seq) = (Vec::new(), 0, from);
-        let Some((stream, cx)) = self.parts(id) else {
+        let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(found);
         };
-        while found.len() < most && found_bytes < bytes {
+        while found.len() < max_records && found_bytes < bytes {
             let Some(live) = stream.next_live(&cx.rows, seq)? else {
                 break;
             };
             let run = stream.runs.run_from(&cx.rows, id, live)?;
             let run = run.filter(|run| run.first_seq <= live);
-            let run = run.ok_or_else(|| cx.lost(id, live))?;
-            let (first_seq, last_seq) = match run.whole {
+            let run = run.ok_or_else(|| cx.missing_from_index(id, live))?;
+            let (first_seq, last_seq) = match run.is_batch {
                 true => (run.first_seq, run.last_seq()),
                 false => (live, live),
             };
-            let mut gone: Vec<u64> = (first_seq..stream.first_seq.clamp(first_seq, last_seq + 1)).collect();
-            if run.whole && stream.num_deleted() > 0 {
+            let mut deleted: Vec<u64> =
+                (first_seq..stream.first_seq.clamp(first_seq, last_seq + 1)).collect();
+            if run.is_batch && stream.num_deleted() > 0 {
                 let from = first_seq.max(stream.first_seq);
-                stream.deleted.each(&cx.rows, id, from, last_seq, |seq| {
-                    gone.push(seq);
+                stream.deleted.for_each(&cx.rows, id, from, last_seq, |seq| {
+                    deleted.push(seq);
                     ControlFlow::Continue(())
                 })?;
             }
-            found.push(Span {
-                position: Position::of(&run, live),
+            found.push(RecordSpan {
+                position: Position::in_run(&run, live),
                 first_seq,
                 last_seq,
-                is_whole: run.whole,
-                gone,
+                is_batch: run.is_batch,
+                deleted,
             });
             found_bytes += u64::from(run.size) * (last_seq - first_seq + 1);
             seq = last_seq + 1;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mainstem_storage::StorageError;
 
 use super::context::Context;
-use super::live::Live;
+use super::live_bytes::LiveBytes;
 use super::stream::StreamState;
 use super::{Position, postings};
 use crate::command::Outcome;
@@ -17,27 +17,27 @@ use crate::keys::run::Run;
 use crate::matching::Filters;
 
 /// Maximum messages that one command removes individually, since it blocks the group meanwhile.
-pub(super) const STEP: u64 = if cfg!(test) { 3 } else { 2048 };
+pub(super) const MAX_MESSAGES_PER_COMMAND: u64 = if cfg!(test) { 3 } else { 2048 };
 /// How far a stream may exceed a soft `max_bytes`: the size of one of Kafka's segments.
 const SOFT_LIMIT_SLACK: u64 = 1 << 30;
 
 /// A message's sequence and subject.
-type Found = (u64, Rc<[u8]>);
+type SeqAndSubject = (u64, Rc<[u8]>);
 
 /// The result of one bounded removal step.
 #[derive(Clone, Copy)]
 pub(super) struct Removal {
     pub(super) removed: u64,
     /// Whether nothing remains to be removed.
-    pub(super) is_all: bool,
+    pub(super) is_complete: bool,
 }
 
 impl Removal {
     pub(super) fn outcome(self) -> Outcome {
         let removed = self.removed;
-        match self.is_all {
+        match self.is_complete {
             true => Outcome::Done { removed },
-            false => Outcome::Partly { removed },
+            false => Outcome::Partial { removed },
         }
     }
 }
@@ -71,7 +71,7 @@ impl StreamState {
         let seq = position.seq;
         self.remove_deadlines(&mut cx.rows, seq)?;
         if seq == self.first_seq {
-            self.start_at(seq + 1);
+            self.advance_start(seq + 1);
         }
         let removed = self.subjects.remove(&mut cx.rows, self.id, subject, seq)?;
         cx.changed_bytes += removed.changed_bytes;
@@ -79,12 +79,12 @@ impl StreamState {
         self.msgs -= 1;
         self.bytes = self.bytes.saturating_sub(u64::from(position.size));
         cx.live.remove(position.index, u64::from(position.size));
-        self.note_messages(cx, |change| change.removed = true);
+        self.record_message_change(cx, |change| change.removed = true);
         if removed.is_empty {
             self.num_subjects = self.num_subjects.saturating_sub(1);
         }
         if self.msgs == 0 {
-            self.begin_after(cx, self.last_seq);
+            self.reset_to_empty(cx, self.last_seq);
             return Ok(());
         }
         if seq == self.first_seq {
@@ -93,9 +93,9 @@ impl StreamState {
             self.first_seq = next;
             self.runs.trim(&mut cx.rows, self.id, seq, next)?;
         } else {
-            self.deleted.recent.note(seq);
-            self.note_messages(cx, |change| change.removed_inside += 1);
-            self.remove_inside(cx, seq)?;
+            self.deleted.recent.push(seq);
+            self.record_message_change(cx, |change| change.interior_deletions += 1);
+            self.mark_deleted(cx, seq)?;
         }
         if let Some(last) = removed.new_last
             && let Some(position) = self.runs.position(&cx.rows, self.id, last)?
@@ -106,7 +106,7 @@ impl StreamState {
     }
 
     /// Marks an interior message as deleted, and drops its block of runs if that has no live messages left.
-    pub(super) fn remove_inside(&mut self, cx: &mut Context, seq: u64) -> Result<(), StorageError> {
+    pub(super) fn mark_deleted(&mut self, cx: &mut Context, seq: u64) -> Result<(), StorageError> {
         let set = self.deleted.set(&cx.rows, self.id, seq)?;
         cx.changed_bytes += set.changed_bytes;
         if !set.is_word_full {
@@ -131,7 +131,7 @@ impl StreamState {
     }
 
     /// Resets the stream to empty, with `last_seq` as its last sequence.
-    pub(super) fn begin_after(&mut self, cx: &mut Context, last_seq: u64) {
+    pub(super) fn reset_to_empty(&mut self, cx: &mut Context, last_seq: u64) {
         self.first_seq = last_seq + 1;
         self.last_seq = last_seq;
         self.msgs = 0;
@@ -148,32 +148,32 @@ impl StreamState {
     pub(super) fn remove_all(&mut self, cx: &mut Context, last_seq: u64) -> Result<u64, StorageError> {
         let removed = self.msgs;
         self.clear_deadlines(&mut cx.rows);
-        self.each_run(cx, |live, run, bytes| live.remove(run.index, bytes))?;
-        self.begin_after(cx, last_seq);
-        self.start_at(last_seq + 1);
-        self.note_messages(cx, |change| change.removed = true);
+        self.for_each_run(cx, |live, run, bytes| live.remove(run.index, bytes))?;
+        self.reset_to_empty(cx, last_seq);
+        self.advance_start(last_seq + 1);
+        self.record_message_change(cx, |change| change.removed = true);
         Ok(removed)
     }
 
     /// Visits each run with the bytes of its live messages.
-    pub(super) fn each_run(
+    pub(super) fn for_each_run(
         &mut self,
         cx: &mut Context,
-        mut show: impl FnMut(&mut Live, &Run, u64),
+        mut visit: impl FnMut(&mut LiveBytes, &Run, u64),
     ) -> Result<(), StorageError> {
         if self.msgs == 0 {
             return Ok(());
         }
-        let (id, first_seq, is_whole) = (self.id, self.first_seq, self.num_deleted() == 0);
+        let (id, first_seq, has_no_gaps) = (self.id, self.first_seq, self.num_deleted() == 0);
         let (deleted, Context { rows, live, .. }) = (&mut self.deleted, cx);
-        self.runs.each(rows, id, first_seq, |run| {
+        self.runs.for_each(rows, id, first_seq, |run| {
             let (from, to) = (run.first_seq.max(first_seq), run.last_seq());
             let mut messages = to + 1 - from;
-            if !is_whole {
-                deleted.hold_range(rows, id, from, to)?;
+            if !has_no_gaps {
+                deleted.load_range(rows, id, from, to)?;
                 messages -= deleted.count(rows, id, from, to)?;
             }
-            show(live, run, messages * u64::from(run.size));
+            visit(live, run, messages * u64::from(run.size));
             Ok(())
         })
     }
@@ -182,7 +182,7 @@ impl StreamState {
     pub(super) fn remove_first(&mut self, cx: &mut Context) -> Result<(), StorageError> {
         match self.remove(cx, self.first_seq)? {
             true => Ok(()),
-            false => Err(cx.lost(self.id, self.first_seq)),
+            false => Err(cx.missing_from_index(self.id, self.first_seq)),
         }
     }
 
@@ -210,14 +210,14 @@ impl StreamState {
     fn remove_while(
         &mut self,
         cx: &mut Context,
-        mut is_wanted: impl FnMut(&mut Self, &Context) -> Result<bool, StorageError>,
+        mut should_remove: impl FnMut(&mut Self, &Context) -> Result<bool, StorageError>,
     ) -> Result<Removal, StorageError> {
         let mut removed = 0;
-        while self.msgs > 0 && is_wanted(self, cx)? {
-            if removed == STEP {
+        while self.msgs > 0 && should_remove(self, cx)? {
+            if removed == MAX_MESSAGES_PER_COMMAND {
                 return Ok(Removal {
                     removed,
-                    is_all: false,
+                    is_complete: false,
                 });
             }
             self.remove_first(cx)?;
@@ -225,7 +225,7 @@ impl StreamState {
         }
         Ok(Removal {
             removed,
-            is_all: true,
+            is_complete: true,
         })
     }
 
@@ -258,7 +258,7 @@ impl StreamState {
     ) -> Result<(), StorageError> {
         match self.position(&cx.rows, seq)? {
             Some(position) => self.remove_known(cx, &position, subject),
-            None => Err(cx.lost(self.id, seq)),
+            None => Err(cx.missing_from_index(self.id, seq)),
         }
     }
 
@@ -285,10 +285,10 @@ impl StreamState {
         let removal = self.remove_while(cx, |stream, cx| {
             match stream.position(&cx.rows, stream.first_seq)? {
                 Some(position) => Ok(position.timestamp_ns < before_ns),
-                None => Err(cx.lost(stream.id, stream.first_seq)),
+                None => Err(cx.missing_from_index(stream.id, stream.first_seq)),
             }
         })?;
-        self.expires_more = !removal.is_all;
+        self.expires_more = !removal.is_complete;
         Ok(removal)
     }
 
@@ -303,9 +303,9 @@ impl StreamState {
     ) -> Result<Removal, StorageError> {
         let all = |removed| Removal {
             removed,
-            is_all: true,
+            is_complete: true,
         };
-        self.note_messages(cx, |change| change.purged = true);
+        self.record_message_change(cx, |change| change.purged = true);
         if below_seq == 1 {
             return Ok(all(0));
         }
@@ -317,7 +317,7 @@ impl StreamState {
         }
         if below_seq > 0 {
             let removal = self.remove_while(cx, |stream, _| Ok(stream.first_seq < below_seq))?;
-            self.start_at(below_seq.min(self.first_seq));
+            self.advance_start(below_seq.min(self.first_seq));
             return Ok(removal);
         }
         match keep {
@@ -336,42 +336,47 @@ impl StreamState {
         let end = if below_seq == 0 { u64::MAX } else { below_seq };
         let step = match keep {
             // The state between two steps is visible, so the selection must be the same on every replica and on replay.
-            0 => self.some_matching(cx, filters, end)?,
+            0 => self.select_matching(cx, filters, end)?,
             _ => {
                 let mut matching = 0;
                 self.subjects.scan(&cx.rows, self.id, filters, |_, row| {
                     matching += row.count;
                     Ok(ControlFlow::Continue(()))
                 })?;
-                let wanted = matching.saturating_sub(keep).min(STEP + 1);
+                let wanted = matching.saturating_sub(keep).min(MAX_MESSAGES_PER_COMMAND + 1);
                 self.oldest_matching(cx, filters, end, wanted as usize)?
             }
         };
-        let removed = step.len().min(STEP as usize);
+        let removed = step.len().min(MAX_MESSAGES_PER_COMMAND as usize);
         for (seq, subject) in &step[..removed] {
             self.remove_of_subject(cx, *seq, subject)?;
         }
         Ok(Removal {
             removed: removed as u64,
-            is_all: step.len() == removed,
+            is_complete: step.len() == removed,
         })
     }
 
     /// Selects matching messages below `end` in subject order: up to one more than the per-command limit.
-    fn some_matching(&self, cx: &Context, filters: &Filters, end: u64) -> Result<Vec<Found>, StorageError> {
+    fn select_matching(
+        &self,
+        cx: &Context,
+        filters: &Filters,
+        end: u64,
+    ) -> Result<Vec<SeqAndSubject>, StorageError> {
         let mut found = Vec::new();
         self.subjects
             .scan_in_order(&cx.rows, self.id, filters, |subject, row| {
                 let subject: Rc<[u8]> = subject.into();
-                let prefix = postings::blocks_of(&cx.rows, self.id, &subject);
+                let prefix = postings::block_prefix(&cx.rows, self.id, &subject);
                 postings::scan_postings(&cx.rows, &prefix, row, 0, |seq| {
-                    if seq >= end || found.len() as u64 > STEP {
+                    if seq >= end || found.len() as u64 > MAX_MESSAGES_PER_COMMAND {
                         return ControlFlow::Break(());
                     }
                     found.push((seq, Rc::clone(&subject)));
                     ControlFlow::Continue(())
                 })?;
-                Ok(match found.len() as u64 > STEP {
+                Ok(match found.len() as u64 > MAX_MESSAGES_PER_COMMAND {
                     true => ControlFlow::Break(()),
                     false => ControlFlow::Continue(()),
                 })
@@ -387,11 +392,11 @@ impl StreamState {
         filters: &Filters,
         end: u64,
         limit: usize,
-    ) -> Result<Vec<Found>, StorageError> {
+    ) -> Result<Vec<SeqAndSubject>, StorageError> {
         let mut oldest = BinaryHeap::new();
         self.subjects.scan(&cx.rows, self.id, filters, |subject, row| {
             let subject: Rc<[u8]> = subject.into();
-            let prefix = postings::blocks_of(&cx.rows, self.id, &subject);
+            let prefix = postings::block_prefix(&cx.rows, self.id, &subject);
             postings::scan_postings(&cx.rows, &prefix, row, 0, |seq| {
                 let is_full = oldest.len() >= limit;
                 if seq >= end || (is_full && oldest.peek().is_some_and(|(largest, _)| seq > *largest)) {

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstem_storage::{Batch, StateStore, StorageError};
 
-use super::glance::{Missed, Patience};
+use super::cached_read::{CacheMiss, ReadMode};
 use crate::keys::{self, InvalidRow};
 
 /// Estimated overhead per changed row.
-const OVERHEAD: usize = 16;
+const ROW_OVERHEAD_BYTES: usize = 16;
 
 /// A row's key and value.
 pub(crate) type Row = (Vec<u8>, Bytes);
@@ -24,9 +24,9 @@ pub(crate) struct Rows {
     /// Unwritten changes; `None` is a deletion.
     changed: BTreeMap<Vec<u8>, Option<Bytes>>,
     /// Unwritten range deletions, from start key to end key. They do not overlap.
-    cut: BTreeMap<Vec<u8>, Vec<u8>>,
+    deleted_ranges: BTreeMap<Vec<u8>, Vec<u8>>,
     changed_bytes: usize,
-    pub(super) patience: Patience,
+    pub(super) read_mode: ReadMode,
 }
 
 impl Rows {
@@ -35,9 +35,9 @@ impl Rows {
             group,
             store,
             changed: BTreeMap::new(),
-            cut: BTreeMap::new(),
+            deleted_ranges: BTreeMap::new(),
             changed_bytes: 0,
-            patience: Patience::default(),
+            read_mode: ReadMode::default(),
         }
     }
 
@@ -55,7 +55,7 @@ impl Rows {
         StorageError::Damaged {
             file: PathBuf::from(format!("the state of group {}", self.group)),
             offset: 0,
-            what: format!("{what}: {error}"),
+            detail: format!("{what}: {error}"),
         }
     }
 
@@ -63,41 +63,41 @@ impl Rows {
         if let Some(value) = self.changed.get(key) {
             return Ok(value.clone());
         }
-        if self.is_cut(key) {
+        if self.is_range_deleted(key) {
             return Ok(None);
         }
-        match self.patience.is_short() {
+        match self.read_mode.is_cache_only() {
             false => self.store.get(key),
             true => {
-                let found = self.store.get_held(key);
-                found.inspect_err(|error| self.patience.note(error, || Missed::Row(key.to_vec())))
+                let found = self.store.get_cached(key);
+                found.inspect_err(|error| self.read_mode.record(error, || CacheMiss::Row(key.to_vec())))
             }
         }
     }
 
     /// Iterates over the stored rows, ignoring unwritten changes.
     fn stored(&self, keys: Range<&[u8]>) -> Box<dyn mainstem_storage::Rows + '_> {
-        match self.patience.is_short() {
+        match self.read_mode.is_cache_only() {
             false => self.store.rows(keys),
-            true => self.store.held_rows(keys),
+            true => self.store.cached_rows(keys),
         }
     }
 
     pub(crate) fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        self.changed_bytes += key.len() + value.len() + OVERHEAD;
+        self.changed_bytes += key.len() + value.len() + ROW_OVERHEAD_BYTES;
         if let Some(Some(old)) = self.changed.insert(key, Some(value.into())) {
-            self.changed_bytes -= old.len() + OVERHEAD;
+            self.changed_bytes -= old.len() + ROW_OVERHEAD_BYTES;
         }
     }
 
     pub(crate) fn delete(&mut self, key: Vec<u8>) {
-        self.changed_bytes += key.len() + OVERHEAD;
+        self.changed_bytes += key.len() + ROW_OVERHEAD_BYTES;
         self.changed.insert(key, None);
     }
 
     /// Deletes all rows whose keys begin with `prefix`.
     pub(crate) fn delete_prefix(&mut self, prefix: &[u8]) {
-        let end = keys::behind(prefix);
+        let end = keys::prefix_end(prefix);
         let range = (Bound::Included(prefix), Bound::Excluded(end.as_slice()));
         let keys: Vec<_> = self
             .changed
@@ -107,27 +107,27 @@ impl Rows {
         for key in keys {
             self.changed.remove(&key);
         }
-        if self.is_cut(prefix) {
+        if self.is_range_deleted(prefix) {
             return;
         }
         // Prefix ranges are either disjoint or nested.
         let range = (Bound::Included(prefix), Bound::Excluded(end.as_slice()));
         let inside: Vec<_> = self
-            .cut
+            .deleted_ranges
             .range::<[u8], _>(range)
             .map(|(from, _)| from.clone())
             .collect();
         for from in inside {
-            self.cut.remove(&from);
+            self.deleted_ranges.remove(&from);
         }
-        self.changed_bytes += 2 * prefix.len() + OVERHEAD;
-        self.cut.insert(prefix.to_vec(), end);
+        self.changed_bytes += 2 * prefix.len() + ROW_OVERHEAD_BYTES;
+        self.deleted_ranges.insert(prefix.to_vec(), end);
     }
 
     /// The first row at or after `key` whose key begins with `prefix`.
     pub(crate) fn first_from(&self, key: &[u8], prefix: &[u8]) -> Result<Option<Row>, StorageError> {
         let mut first = None;
-        self.scan(key, &keys::behind(prefix), |key, value| {
+        self.scan(key, &keys::prefix_end(prefix), |key, value| {
             first = Some((key.to_vec(), value.clone()));
             Ok(ControlFlow::Break(()))
         })?;
@@ -136,16 +136,16 @@ impl Rows {
 
     /// The last row at or before `key` whose key begins with `prefix`.
     pub(crate) fn last_to(&self, key: &[u8], prefix: &[u8]) -> Result<Option<Row>, StorageError> {
-        let found = self.look_back(key, prefix);
+        let found = self.seek_last(key, prefix);
         found.inspect_err(|error| {
-            self.patience
-                .note(error, || Missed::RowsBefore(key.to_vec(), prefix.to_vec()))
+            self.read_mode
+                .record(error, || CacheMiss::RowsBefore(key.to_vec(), prefix.to_vec()))
         })
     }
 
-    fn look_back(&self, key: &[u8], prefix: &[u8]) -> Result<Option<Row>, StorageError> {
+    fn seek_last(&self, key: &[u8], prefix: &[u8]) -> Result<Option<Row>, StorageError> {
         let range = (Bound::Included(prefix), Bound::Included(key));
-        let held = self
+        let buffered = self
             .changed
             .range::<[u8], _>(range)
             .rev()
@@ -156,13 +156,13 @@ impl Rows {
             if !stored_key.starts_with(prefix) {
                 break;
             }
-            if held
+            if buffered
                 .as_ref()
-                .is_some_and(|(held, _)| held.as_slice() >= stored_key)
+                .is_some_and(|(buffered, _)| buffered.as_slice() >= stored_key)
             {
                 break;
             }
-            if let Some(from) = self.cut_from(stored_key) {
+            if let Some(from) = self.deleted_range_start(stored_key) {
                 let from = from.max(prefix).to_vec();
                 rows.seek_back(&from)?;
                 if rows.current().is_some_and(|(key, _)| key == from) {
@@ -174,7 +174,7 @@ impl Rows {
                 return Ok(Some((stored_key.to_vec(), Bytes::copy_from_slice(value))));
             }
         }
-        Ok(held)
+        Ok(buffered)
     }
 
     /// Visits the rows in `from..to`, in key order.
@@ -182,12 +182,12 @@ impl Rows {
         &self,
         from: &[u8],
         to: &[u8],
-        show: impl FnMut(&[u8], &Bytes) -> Result<ControlFlow<()>, StorageError>,
+        visit: impl FnMut(&[u8], &Bytes) -> Result<ControlFlow<()>, StorageError>,
     ) -> Result<(), StorageError> {
-        let shown = self.walk(from, to, show);
-        shown.inspect_err(|error| {
-            self.patience
-                .note(error, || Missed::Rows(from.to_vec(), to.to_vec()))
+        let result = self.walk(from, to, visit);
+        result.inspect_err(|error| {
+            self.read_mode
+                .record(error, || CacheMiss::Rows(from.to_vec(), to.to_vec()))
         })
     }
 
@@ -195,12 +195,12 @@ impl Rows {
         &self,
         from: &[u8],
         to: &[u8],
-        mut show: impl FnMut(&[u8], &Bytes) -> Result<ControlFlow<()>, StorageError>,
+        mut visit: impl FnMut(&[u8], &Bytes) -> Result<ControlFlow<()>, StorageError>,
     ) -> Result<(), StorageError> {
         if from >= to {
             return Ok(());
         }
-        let mut held = self
+        let mut buffered = self
             .changed
             .range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
             .peekable();
@@ -208,22 +208,24 @@ impl Rows {
         rows.seek(from)?;
         loop {
             let stored = rows.current();
-            let flow = match (held.peek(), stored) {
+            let flow = match (buffered.peek(), stored) {
                 (None, None) => return Ok(()),
-                (Some((held_key, _)), stored) if stored.is_none_or(|(key, _)| held_key.as_slice() <= key) => {
-                    if stored.is_some_and(|(key, _)| held_key.as_slice() == key) {
+                (Some((buffered_key, _)), stored)
+                    if stored.is_none_or(|(key, _)| buffered_key.as_slice() <= key) =>
+                {
+                    if stored.is_some_and(|(key, _)| buffered_key.as_slice() == key) {
                         rows.next()?;
                     }
-                    match held.next() {
-                        Some((key, Some(value))) => show(key, value)?,
+                    match buffered.next() {
+                        Some((key, Some(value))) => visit(key, value)?,
                         _ => ControlFlow::Continue(()),
                     }
                 }
                 (_, Some((key, value))) => {
-                    let flow = if self.is_cut(key) {
+                    let flow = if self.is_range_deleted(key) {
                         ControlFlow::Continue(())
                     } else {
-                        show(key, &Bytes::copy_from_slice(value))?
+                        visit(key, &Bytes::copy_from_slice(value))?
                     };
                     rows.next()?;
                     flow
@@ -240,9 +242,9 @@ impl Rows {
     pub(crate) fn scan_prefix(
         &self,
         prefix: &[u8],
-        show: impl FnMut(&[u8], &Bytes) -> Result<ControlFlow<()>, StorageError>,
+        visit: impl FnMut(&[u8], &Bytes) -> Result<ControlFlow<()>, StorageError>,
     ) -> Result<(), StorageError> {
-        self.scan(prefix, &keys::behind(prefix), show)
+        self.scan(prefix, &keys::prefix_end(prefix), visit)
     }
 
     /// Like [`scan_prefix`](Rows::scan_prefix), starting at `from`.
@@ -250,14 +252,14 @@ impl Rows {
         &self,
         from: &[u8],
         prefix: &[u8],
-        show: impl FnMut(&[u8], &Bytes) -> Result<ControlFlow<()>, StorageError>,
+        visit: impl FnMut(&[u8], &Bytes) -> Result<ControlFlow<()>, StorageError>,
     ) -> Result<(), StorageError> {
-        self.scan(from, &keys::behind(prefix), show)
+        self.scan(from, &keys::prefix_end(prefix), visit)
     }
 
     /// Adds all changes to a checkpoint batch. They stay buffered until [`written`](Rows::written).
     pub(crate) fn checkpoint(&self, batch: &mut Batch) {
-        for (from, to) in &self.cut {
+        for (from, to) in &self.deleted_ranges {
             batch.delete_range(from.clone(), to.clone());
         }
         for (key, value) in &self.changed {
@@ -271,17 +273,17 @@ impl Rows {
     /// Clears the buffer after the checkpoint was written.
     pub(crate) fn written(&mut self) {
         self.changed.clear();
-        self.cut.clear();
+        self.deleted_ranges.clear();
         self.changed_bytes = 0;
     }
 
-    fn is_cut(&self, key: &[u8]) -> bool {
-        self.cut_from(key).is_some()
+    fn is_range_deleted(&self, key: &[u8]) -> bool {
+        self.deleted_range_start(key).is_some()
     }
 
-    fn cut_from(&self, key: &[u8]) -> Option<&[u8]> {
+    fn deleted_range_start(&self, key: &[u8]) -> Option<&[u8]> {
         let range = (Bound::Unbounded, Bound::Included(key));
-        let (from, to) = self.cut.range::<[u8], _>(range).next_back()?;
+        let (from, to) = self.deleted_ranges.range::<[u8], _>(range).next_back()?;
         (key < to.as_slice()).then_some(from.as_slice())
     }
 }

@@ -9,10 +9,10 @@ use super::Position;
 use super::rows::{Row, Rows};
 use crate::command::StreamId;
 use crate::keys::run::{self, Run};
-use crate::keys::{Kind, of_stream};
+use crate::keys::{Kind, stream_prefix};
 
 /// Maximum decoded blocks cached per stream.
-const REMEMBERED: usize = 4;
+const MAX_CACHED_BLOCKS: usize = 4;
 
 type Block = Arc<Vec<Run>>;
 
@@ -21,7 +21,7 @@ type Block = Arc<Vec<Run>>;
 pub(crate) struct Runs {
     pub(super) tail: Vec<Run>,
     /// Recently used blocks, most recent last.
-    remembered: Vec<Block>,
+    cached: Vec<Block>,
     /// The block with the stream's first message, if loaded.
     head: Option<Block>,
     /// Whether the stream is known to have no blocks, which saves a lookup.
@@ -29,9 +29,9 @@ pub(crate) struct Runs {
 }
 
 impl Position {
-    pub(super) fn of(run: &Run, seq: u64) -> Self {
+    pub(super) fn in_run(run: &Run, seq: u64) -> Self {
         let offset = (seq - run.first_seq) as u32;
-        let (ordinal, part) = match run.whole {
+        let (ordinal, part) = match run.is_batch {
             true => (run.ordinal, offset),
             false => (run.ordinal + offset, 0),
         };
@@ -81,7 +81,7 @@ impl Runs {
 
     /// Whether the next new run will flush the tail into a block.
     pub(crate) fn is_tail_full(&self) -> bool {
-        self.tail.len() >= run::RUNS
+        self.tail.len() >= run::RUNS_PER_BLOCK
     }
 
     /// Drops the tail's runs that have no live messages.
@@ -107,10 +107,10 @@ impl Runs {
         seq: u64,
     ) -> Result<Option<Position>, StorageError> {
         if let Some(run) = self.in_tail(seq) {
-            return Ok(run.map(|run| Position::of(run, seq)));
+            return Ok(run.map(|run| Position::in_run(run, seq)));
         }
         let block = self.block_of(rows, stream, seq)?;
-        Ok(block.and_then(|block| find(&block, seq).map(|run| Position::of(run, seq))))
+        Ok(block.and_then(|block| find(&block, seq).map(|run| Position::in_run(run, seq))))
     }
 
     /// The run that contains `seq`, or else the next one. Its messages may have been removed.
@@ -126,7 +126,7 @@ impl Runs {
                 return Ok(Some(run));
             }
             let key = run::key(rows.group(), stream, seq);
-            let prefix = of_stream(rows.group(), Kind::Runs, stream);
+            let prefix = stream_prefix(rows.group(), Kind::Runs, stream);
             if let Some(block) = decode(rows, rows.first_from(&key, &prefix)?)? {
                 return Ok(block.first().copied());
             }
@@ -135,26 +135,26 @@ impl Runs {
     }
 
     /// Visits the runs starting with the one that contains `seq`. Their messages may have been removed.
-    pub(crate) fn each(
+    pub(crate) fn for_each(
         &self,
         rows: &Rows,
         stream: StreamId,
         seq: u64,
-        mut show: impl FnMut(&Run) -> Result<(), StorageError>,
+        mut visit: impl FnMut(&Run) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        let mut show_all = |runs: &[Run]| {
+        let mut visit_all = |runs: &[Run]| {
             let mut rest = runs.iter().filter(|run| run.last_seq() >= seq);
-            rest.try_for_each(&mut show)
+            rest.try_for_each(&mut visit)
         };
-        let prefix = of_stream(rows.group(), Kind::Runs, stream);
+        let prefix = stream_prefix(rows.group(), Kind::Runs, stream);
         let first = rows.last_to(&run::key(rows.group(), stream, seq), &prefix)?;
         let from = first.map_or_else(|| prefix.clone(), |(key, _)| key);
         rows.scan_prefix_from(&from, &prefix, |_, value| {
             let runs = run::decode(value).map_err(|error| rows.damaged("sequence index block", error))?;
-            show_all(&runs)?;
+            visit_all(&runs)?;
             Ok(ControlFlow::Continue(()))
         })?;
-        show_all(&self.tail)
+        visit_all(&self.tail)
     }
 
     /// `None` if `seq` precedes the tail. `Some(None)` if it is in the tail's range, but in no run.
@@ -171,18 +171,18 @@ impl Runs {
         if let Some(head) = self.head.as_ref().filter(|block| covers(block)) {
             return Ok(Some(Arc::clone(head)));
         }
-        if let Some(at) = self.remembered.iter().position(covers) {
-            self.remembered[at..].rotate_left(1);
-            return Ok(self.remembered.last().cloned());
+        if let Some(at) = self.cached.iter().position(covers) {
+            self.cached[at..].rotate_left(1);
+            return Ok(self.cached.last().cloned());
         }
         let key = run::key(rows.group(), stream, seq);
-        let prefix = of_stream(rows.group(), Kind::Runs, stream);
+        let prefix = stream_prefix(rows.group(), Kind::Runs, stream);
         let block = decode(rows, rows.last_to(&key, &prefix)?)?;
         if let Some(block) = block.as_ref().filter(|block| covers(block)) {
-            if self.remembered.len() >= REMEMBERED {
-                self.remembered.remove(0);
+            if self.cached.len() >= MAX_CACHED_BLOCKS {
+                self.cached.remove(0);
             }
-            self.remembered.push(Arc::clone(block));
+            self.cached.push(Arc::clone(block));
         }
         Ok(block)
     }
@@ -211,7 +211,7 @@ impl Runs {
             }
             // Seek from the old first message: all earlier blocks are deleted, and scanning there would only walk over
             // tombstones.
-            let prefix = of_stream(rows.group(), Kind::Runs, stream);
+            let prefix = stream_prefix(rows.group(), Kind::Runs, stream);
             let from = match dropped.take() {
                 Some(key) => key,
                 None => {
@@ -243,7 +243,7 @@ impl Runs {
             Ok(ControlFlow::Continue(()))
         })?;
         keys.into_iter().for_each(|key| rows.delete(key));
-        self.remembered.clear();
+        self.cached.clear();
         self.no_blocks = true;
         Ok(())
     }
@@ -254,7 +254,7 @@ impl Runs {
             no_blocks: true,
             ..Self::default()
         };
-        rows.delete_prefix(&of_stream(rows.group(), Kind::Runs, stream));
+        rows.delete_prefix(&stream_prefix(rows.group(), Kind::Runs, stream));
     }
 
     /// Drops the block that contains `seq` if `is_dead` confirms that its sequence range has no live messages.
@@ -274,7 +274,7 @@ impl Runs {
         let (first, last) = (block[0].first_seq, block[block.len() - 1].last_seq());
         if seq <= last && is_dead(rows, first, last)? {
             rows.delete(run::key(rows.group(), stream, first));
-            self.remembered.retain(|block| block[0].first_seq != first);
+            self.cached.retain(|block| block[0].first_seq != first);
             if self.head.as_ref().is_some_and(|head| head[0].first_seq == first) {
                 self.head = None;
             }

@@ -19,16 +19,16 @@ use super::subjects::Subjects;
 use super::{MAX_SEQ, Position};
 use crate::command::{ConsumerId, StreamId};
 use crate::config::StreamConfig;
-use crate::keys::ledger::{self, Ledger};
-use crate::keys::passage::{self, Passage, PassageRow};
+use crate::keys::move_state::{self, MoveState, MoveStateRow};
 use crate::keys::stream::{self, StateRow, StreamRow};
+use crate::keys::transaction_state::{self, TransactionState};
 use crate::matching::Filters;
 
 /// Maximum cached filter sets that are known to match the whole stream.
 const MAX_COVERING: usize = 8;
 
 /// Estimated checkpoint size of a change in move state.
-const PASSAGE_BYTES: usize = 48;
+const MOVE_STATE_BYTES: usize = 48;
 
 /// A stream's configuration, indexes and consumers.
 pub struct StreamState {
@@ -64,19 +64,19 @@ pub struct StreamState {
     pub(super) msg_ids: MsgIds,
     pub(super) cursors: Option<Box<Cursors>>,
     /// `None` until writers or compaction use the stream.
-    pub ledger: Option<Box<Ledger>>,
+    pub txn_state: Option<Box<TransactionState>>,
     /// Changes since the consumer engine last took them.
     pub(super) change: Change,
     /// The bytes currently charged to the account, and the index of its usage counter.
-    counted: (u64, Option<usize>),
+    charged: (u64, Option<usize>),
     /// Whether the last `Expire` left expired messages behind.
     pub expires_more: bool,
     /// The state of this copy in a move between groups.
-    pub passage: Passage,
+    pub move_state: MoveState,
     /// ID of the move that brought the stream here; 0 if it was created here.
-    pub came_by: u64,
+    pub arrival_move_id: u64,
     /// Whether the move state needs a checkpoint.
-    pub(super) passage_changed: bool,
+    pub(super) move_state_changed: bool,
     /// Whether the configuration needs a checkpoint.
     pub(super) config_changed: bool,
     /// Whether the counters or indexes need a checkpoint.
@@ -129,13 +129,13 @@ impl StreamState {
                 buckets: state.msg_ids,
             },
             cursors: None,
-            ledger: None,
+            txn_state: None,
             change: Change::default(),
-            counted: (0, None),
+            charged: (0, None),
             expires_more: false,
-            passage: Passage::Here,
-            came_by: 0,
-            passage_changed: false,
+            move_state: MoveState::Resident,
+            arrival_move_id: 0,
+            move_state_changed: false,
             config_changed: false,
             state_changed: false,
         }
@@ -148,13 +148,13 @@ impl StreamState {
 
     /// Records that `filters` match all messages. This is common, since a consumer of a whole stream often names the stream's
     /// subject.
-    pub(super) fn note_covering(&mut self, filters: &Filters) {
+    pub(super) fn record_covering(&mut self, filters: &Filters) {
         self.covering.truncate(MAX_COVERING - 1);
         self.covering.insert(0, filters.clone());
     }
 
     /// Drops the covering filters that do not match a new subject.
-    pub(super) fn subject_came(&mut self, subject: &[u8]) {
+    pub(super) fn on_new_subject(&mut self, subject: &[u8]) {
         self.covering.retain(|filters| filters.matches(subject));
     }
 
@@ -168,12 +168,12 @@ impl StreamState {
             };
             batch.put(stream::key(group, self.id), row.encode());
         }
-        if self.passage_changed {
-            let row = PassageRow {
-                passage: self.passage,
-                came_by: self.came_by,
+        if self.move_state_changed {
+            let row = MoveStateRow {
+                state: self.move_state,
+                arrival_move_id: self.arrival_move_id,
             };
-            batch.put(passage::key(group, self.id), row.encode());
+            batch.put(move_state::key(group, self.id), row.encode());
         }
         if self.state_changed {
             self.subjects.save(batch, group, self.id);
@@ -191,8 +191,8 @@ impl StreamState {
                 tail: self.runs.tail.clone(),
             };
             batch.put(stream::state_key(group, self.id), row.encode());
-            if let Some(ledger) = &self.ledger {
-                batch.put(ledger::key(group, self.id), ledger.encode());
+            if let Some(txn_state) = &self.txn_state {
+                batch.put(transaction_state::key(group, self.id), txn_state.encode());
             }
         }
         for consumer in self.consumers.values() {
@@ -209,57 +209,58 @@ impl StreamState {
         for consumer in self.consumers.values_mut() {
             consumer.changed = false;
         }
-        self.passage_changed = false;
+        self.move_state_changed = false;
         self.config_changed = false;
         self.state_changed = false;
     }
 
     /// Whether this group serves the stream: it is neither arriving nor frozen.
     #[inline]
-    pub fn is_here(&self) -> bool {
-        self.passage == Passage::Here
+    pub fn is_resident(&self) -> bool {
+        self.move_state == MoveState::Resident
     }
 
     /// Whether this copy has all of the stream's data.
     #[inline]
-    pub fn is_whole(&self) -> bool {
-        !matches!(self.passage, Passage::Arriving(_))
+    pub fn is_complete(&self) -> bool {
+        !matches!(self.move_state, MoveState::Arriving(_))
     }
 
     /// Changes the move state, and updates the account's usage.
-    pub(super) fn set_passage(&mut self, cx: &mut Context, passage: Passage) {
-        self.passage = passage;
-        self.passage_changed = true;
-        cx.changed_bytes += PASSAGE_BYTES;
-        self.count_held(cx);
-        self.note_change(cx, |change| change.configured = true);
+    pub(super) fn set_move_state(&mut self, cx: &mut Context, move_state: MoveState) {
+        self.move_state = move_state;
+        self.move_state_changed = true;
+        cx.changed_bytes += MOVE_STATE_BYTES;
+        self.update_usage(cx);
+        self.record_change(cx, |change| change.configured = true);
     }
 
     /// Updates the account's usage with the stream's size. During a move, only a resident copy counts.
-    pub(super) fn count_held(&mut self, cx: &mut Context) {
-        let holds = if self.is_here() { self.bytes } else { 0 };
-        let (counted, number) = &mut self.counted;
-        if holds != *counted {
-            let number = *number.get_or_insert_with(|| cx.held.holder(&self.account, self.config.storage));
-            cx.held.add(number, holds as i64 - *counted as i64);
-            *counted = holds;
+    pub(super) fn update_usage(&mut self, cx: &mut Context) {
+        let used = if self.is_resident() { self.bytes } else { 0 };
+        let (charged, index) = &mut self.charged;
+        if used != *charged {
+            let index =
+                *index.get_or_insert_with(|| cx.usage.counter_index(&self.account, self.config.storage));
+            cx.usage.add(index, used as i64 - *charged as i64);
+            *charged = used;
         }
     }
 
     /// Records that messages were stored or removed. The engine is notified only if the stream has consumers or expiry.
-    pub(super) fn note_messages(&mut self, cx: &mut Context, note: impl FnOnce(&mut Change)) {
-        self.count_held(cx);
+    pub(super) fn record_message_change(&mut self, cx: &mut Context, update: impl FnOnce(&mut Change)) {
+        self.update_usage(cx);
         if !self.consumers.is_empty() || self.config.max_age_ns > 0 || self.config.is_timed() {
-            self.note_change(cx, note);
+            self.record_change(cx, update);
         }
     }
 
     /// Records a change for the consumer engine.
-    pub(super) fn note_change(&mut self, cx: &mut Context, note: impl FnOnce(&mut Change)) {
+    pub(super) fn record_change(&mut self, cx: &mut Context, update: impl FnOnce(&mut Change)) {
         if self.change == Change::default() {
             cx.changed.push(self.id);
         }
-        note(&mut self.change);
+        update(&mut self.change);
     }
 
     /// Number of deleted sequences between the first and the last.

@@ -5,35 +5,37 @@ use std::ops::ControlFlow;
 use mainstem_storage::{Batch, StorageError};
 
 use super::Position;
-use super::postings::{at, block, blocks_of, last_posting, next_in, next_posting, remove_posting};
+use super::postings::{
+    block_key, block_prefix, decode_block, last_posting, next_in, next_posting, remove_posting,
+};
 use super::rows::Rows;
 use super::subject_map::{SubjectMap, SubjectRange};
 use crate::command::StreamId;
 use crate::keys::posting::{self, Posting};
 use crate::keys::subject::{self, SubjectRow};
-use crate::keys::{self, Kind, of_stream};
+use crate::keys::{self, Kind, stream_prefix};
 use crate::matching::Filters;
 
 /// A cached subject row.
 #[derive(Debug)]
-struct Held {
+struct CachedSubject {
     row: SubjectRow,
     /// Whether the row needs a checkpoint.
     changed: bool,
     /// Whether all of the subject's messages were removed.
-    gone: bool,
+    is_deleted: bool,
     /// Whether the subject was created since the last checkpoint.
     is_new: bool,
     /// The subject's oldest posting block and its key. Boxed, since few subjects need it.
     oldest: Option<Box<(Vec<u8>, Vec<Posting>)>>,
 }
 
-impl Held {
+impl CachedSubject {
     fn new(row: SubjectRow, changed: bool) -> Self {
         Self {
             row,
             changed,
-            gone: false,
+            is_deleted: false,
             is_new: false,
             oldest: None,
         }
@@ -48,11 +50,11 @@ impl Held {
         while self.row.blocks > 0 {
             if self.oldest.is_none() {
                 let found = match dropped.take() {
-                    Some(key) => rows.first_from(&keys::behind(&key), prefix)?,
-                    None => rows.last_to(&at(prefix, self.row.first), prefix)?,
+                    Some(key) => rows.first_from(&keys::prefix_end(&key), prefix)?,
+                    None => rows.last_to(&block_key(prefix, self.row.first), prefix)?,
                 };
                 self.oldest = match found {
-                    Some((key, value)) => Some(Box::new((key, block(rows, &value)?))),
+                    Some((key, value)) => Some(Box::new((key, decode_block(rows, &value)?))),
                     None => None,
                 };
             }
@@ -85,38 +87,38 @@ impl Held {
 /// A stream's subject index, with a cache of dirty and recently used rows.
 #[derive(Debug, Default)]
 pub(crate) struct Subjects {
-    held: SubjectMap<Held>,
+    cache: SubjectMap<CachedSubject>,
 }
 
 /// Estimated checkpoint size of a subject's row.
 const ROW_BYTES: usize = 64;
 
 impl Subjects {
-    pub(crate) fn held(&self) -> usize {
-        self.held.len()
+    pub(crate) fn cached_count(&self) -> usize {
+        self.cache.len()
     }
 
     /// Evicts all clean subjects.
-    pub(crate) fn forget(&mut self) {
-        self.held.retain(|held| held.changed);
+    pub(crate) fn evict_clean(&mut self) {
+        self.cache.retain(|cached| cached.changed);
     }
 
     pub(crate) fn clear(&mut self, rows: &mut Rows, stream: StreamId) {
-        self.held.clear();
-        rows.delete_prefix(&of_stream(rows.group(), Kind::Subject, stream));
-        rows.delete_prefix(&of_stream(rows.group(), Kind::Posting, stream));
+        self.cache.clear();
+        rows.delete_prefix(&stream_prefix(rows.group(), Kind::Subject, stream));
+        rows.delete_prefix(&stream_prefix(rows.group(), Kind::Posting, stream));
     }
 
     /// Adds the dirty subjects to a checkpoint batch.
     pub(crate) fn save(&self, batch: &mut Batch, group: u32, stream: StreamId) {
-        let mut changed: Vec<_> = self.held.iter().filter(|(_, held)| held.changed).collect();
+        let mut changed: Vec<_> = self.cache.iter().filter(|(_, cached)| cached.changed).collect();
         // The store writes faster in key order.
         changed.sort_unstable_by_key(|(subject, _)| *subject);
-        for (subject, held) in changed {
+        for (subject, cached) in changed {
             let key = subject::key(group, stream, subject);
-            match held.gone {
+            match cached.is_deleted {
                 true => batch.delete(key),
-                false => batch.put(key, held.row.encode()),
+                false => batch.put(key, cached.row.encode()),
             }
         }
     }
@@ -124,15 +126,15 @@ impl Subjects {
     /// Marks all subjects as clean after a checkpoint. Evicts new ones: many are never used again, and the others cost only one
     /// read.
     pub(crate) fn written(&mut self) {
-        self.held.retain(|held| {
-            held.changed = false;
-            !held.is_new
+        self.cache.retain(|cached| {
+            cached.changed = false;
+            !cached.is_new
         });
     }
 
     /// Touches the cached data that [`push`](Subjects::push) needs, for CPU prefetching.
-    pub(super) fn glance(&self, subject: &[u8]) -> Option<u64> {
-        let row = &self.held.get(subject)?.row;
+    pub(super) fn touch(&self, subject: &[u8]) -> Option<u64> {
+        let row = &self.cache.get(subject)?.row;
         Some(row.tail.last()?.len ^ row.count)
     }
 
@@ -143,8 +145,8 @@ impl Subjects {
         stream: StreamId,
         subject: &[u8],
     ) -> Result<Option<SubjectRow>, StorageError> {
-        match self.held.get(subject) {
-            Some(held) => Ok(Some(&held.row).filter(|_| !held.gone).cloned()),
+        match self.cache.get(subject) {
+            Some(cached) => Ok(Some(&cached.row).filter(|_| !cached.is_deleted).cloned()),
             None => load(rows, stream, subject),
         }
     }
@@ -157,9 +159,9 @@ impl Subjects {
         subject: &[u8],
     ) -> Result<Option<(u64, u64, Position)>, StorageError> {
         Ok(self
-            .hold(rows, stream, subject)?
-            .filter(|held| !held.gone)
-            .map(|held| (held.row.count, held.row.first, held.row.last)))
+            .load_cached(rows, stream, subject)?
+            .filter(|cached| !cached.is_deleted)
+            .map(|cached| (cached.row.count, cached.row.first, cached.row.last)))
     }
 
     /// The first message of the subject at or after `from`.
@@ -171,9 +173,9 @@ impl Subjects {
         from: u64,
     ) -> Result<Option<u64>, StorageError> {
         let loaded;
-        let row = match self.held.get(subject) {
-            Some(held) if held.gone => return Ok(None),
-            Some(held) => &held.row,
+        let row = match self.cache.get(subject) {
+            Some(cached) if cached.is_deleted => return Ok(None),
+            Some(cached) => &cached.row,
             None => match load(rows, stream, subject)? {
                 Some(row) => {
                     loaded = row;
@@ -182,22 +184,22 @@ impl Subjects {
                 None => return Ok(None),
             },
         };
-        next_posting(rows, &blocks_of(rows, stream, subject), row, from)
+        next_posting(rows, &block_prefix(rows, stream, subject), row, from)
     }
 
-    fn hold(
+    fn load_cached(
         &mut self,
         rows: &Rows,
         stream: StreamId,
         subject: &[u8],
-    ) -> Result<Option<&mut Held>, StorageError> {
-        if !self.held.contains_key(subject) {
+    ) -> Result<Option<&mut CachedSubject>, StorageError> {
+        if !self.cache.contains_key(subject) {
             let Some(row) = load(rows, stream, subject)? else {
                 return Ok(None);
             };
-            self.held.insert(subject.into(), Held::new(row, false));
+            self.cache.insert(subject.into(), CachedSubject::new(row, false));
         }
-        Ok(self.held.get_mut(subject))
+        Ok(self.cache.get_mut(subject))
     }
 
     /// Adds the sequences `last.seq - more..=last.seq` to a subject.
@@ -213,7 +215,10 @@ impl Subjects {
             first: last.seq - more,
             len: more + 1,
         };
-        let Some(held) = self.hold(rows, stream, subject)?.filter(|held| !held.gone) else {
+        let Some(cached) = self
+            .load_cached(rows, stream, subject)?
+            .filter(|cached| !cached.is_deleted)
+        else {
             let row = SubjectRow {
                 count: added.len,
                 first: added.first,
@@ -221,11 +226,11 @@ impl Subjects {
                 blocks: 0,
                 tail: vec![added],
             };
-            let held = Held {
-                is_new: self.held.get(subject).is_none_or(|gone| gone.is_new),
-                ..Held::new(row, true)
+            let cached = CachedSubject {
+                is_new: self.cache.get(subject).is_none_or(|previous| previous.is_new),
+                ..CachedSubject::new(row, true)
             };
-            self.held.insert(subject.into(), held);
+            self.cache.insert(subject.into(), cached);
             return Ok(Pushed {
                 count: added.len,
                 is_new: true,
@@ -233,20 +238,20 @@ impl Subjects {
                 changed_bytes: ROW_BYTES + subject.len(),
             });
         };
-        let row = &mut held.row;
-        let mut changed_bytes = if held.changed {
+        let row = &mut cached.row;
+        let mut changed_bytes = if cached.changed {
             0
         } else {
             ROW_BYTES + subject.len()
         };
-        held.changed = true;
+        cached.changed = true;
         let replaced = (row.count == 1).then_some(row.last);
         row.count += added.len;
         row.last = last;
         match row.tail.last_mut() {
             Some(newest) if newest.end() == added.first => newest.len += added.len,
             _ => {
-                if row.tail.len() >= posting::RUNS {
+                if row.tail.len() >= posting::RUNS_PER_BLOCK {
                     let key = posting::key(rows.group(), stream, subject, row.tail[0].first);
                     rows.put(key, posting::encode(&row.tail));
                     row.tail.clear();
@@ -272,20 +277,23 @@ impl Subjects {
         subject: &[u8],
         seq: u64,
     ) -> Result<Removed, StorageError> {
-        let Some(held) = self.hold(rows, stream, subject)?.filter(|held| !held.gone) else {
+        let Some(cached) = self
+            .load_cached(rows, stream, subject)?
+            .filter(|cached| !cached.is_deleted)
+        else {
             return Ok(Removed::default());
         };
-        let changed_bytes = if held.changed {
+        let changed_bytes = if cached.changed {
             0
         } else {
             ROW_BYTES + subject.len()
         };
-        held.changed = true;
-        let row = &mut held.row;
+        cached.changed = true;
+        let row = &mut cached.row;
         row.count -= 1;
-        let key = posting::of_subject(rows.group(), stream, subject);
+        let key = posting::subject_prefix(rows.group(), stream, subject);
         if row.count == 0 {
-            held.gone = true;
+            cached.is_deleted = true;
             if row.blocks > 0 {
                 rows.delete_prefix(&key);
             }
@@ -296,12 +304,12 @@ impl Subjects {
             });
         }
         if seq == row.first {
-            held.advance(rows, &key)?;
+            cached.advance(rows, &key)?;
         } else {
-            held.oldest = None;
+            cached.oldest = None;
             remove_posting(rows, &key, row, seq)?;
         }
-        let row = &held.row;
+        let row = &cached.row;
         let new_last = match seq == row.last.seq {
             true => last_posting(rows, &key, row)?,
             false => None,
@@ -315,8 +323,8 @@ impl Subjects {
 
     /// Sets the position of the subject's last message.
     pub(crate) fn set_last(&mut self, subject: &[u8], last: Position) {
-        if let Some(held) = self.held.get_mut(subject) {
-            held.row.last = last;
+        if let Some(cached) = self.cache.get_mut(subject) {
+            cached.row.last = last;
         }
     }
 
@@ -326,7 +334,7 @@ impl Subjects {
         rows: &Rows,
         stream: StreamId,
         filters: &Filters,
-        mut show: impl FnMut(&[u8], &SubjectRow) -> Result<ControlFlow<()>, StorageError>,
+        mut visit: impl FnMut(&[u8], &SubjectRow) -> Result<ControlFlow<()>, StorageError>,
     ) -> Result<(), StorageError> {
         if filters.are_literal() {
             let mut all: Vec<&[u8]> = filters.iter().collect();
@@ -334,15 +342,15 @@ impl Subjects {
             all.dedup();
             for subject in all {
                 if let Some(row) = self.get(rows, stream, subject)?
-                    && show(subject, &row)?.is_break()
+                    && visit(subject, &row)?.is_break()
                 {
                     break;
                 }
             }
             return Ok(());
         }
-        for (subject, held) in self.held.matching(filters) {
-            if !held.gone && show(subject, &held.row)?.is_break() {
+        for (subject, cached) in self.cache.matching(filters) {
+            if !cached.is_deleted && visit(subject, &cached.row)?.is_break() {
                 return Ok(());
             }
         }
@@ -350,11 +358,11 @@ impl Subjects {
             let mut ended = false;
             rows.scan(&start, &end, |key, value| {
                 let subject = subject::subject_of(key);
-                if !filters.matches(subject) || self.held.contains_key(subject) {
+                if !filters.matches(subject) || self.cache.contains_key(subject) {
                     return Ok(ControlFlow::Continue(()));
                 }
                 let row = decode(rows, value)?;
-                let flow = show(subject, &row)?;
+                let flow = visit(subject, &row)?;
                 ended = flow.is_break();
                 Ok(flow)
             })?;
@@ -368,37 +376,37 @@ impl Subjects {
     /// One step of an incremental scan, during which subjects may change. The first step (`from` is `None`) visits the cached
     /// subjects; each later one reads up to `max_rows` stored rows starting at `from`. A subject may be visited twice, but none
     /// that exists throughout is missed. Returns the next `from`, or `None` at the end.
-    pub(crate) fn scan_some(
+    pub(crate) fn scan_page(
         &self,
         rows: &Rows,
         stream: StreamId,
         filters: &Filters,
-        (from, most): (Option<&[u8]>, usize),
-        mut show: impl FnMut(&[u8], &SubjectRow) -> Result<(), StorageError>,
+        (from, max_rows): (Option<&[u8]>, usize),
+        mut visit: impl FnMut(&[u8], &SubjectRow) -> Result<(), StorageError>,
     ) -> Result<Option<Vec<u8>>, StorageError> {
         let Some(from) = from else {
-            for (subject, held) in self.held.matching(filters) {
-                if !held.gone {
-                    show(subject, &held.row)?;
+            for (subject, cached) in self.cache.matching(filters) {
+                if !cached.is_deleted {
+                    visit(subject, &cached.row)?;
                 }
             }
             return Ok(Some(Vec::new()));
         };
-        let (mut shown, mut next) = (0, None);
+        let (mut scanned, mut next) = (0, None);
         for (start, end) in key_ranges(rows, stream, filters) {
             let first = subject::key(rows.group(), stream, from).max(start);
             rows.scan(&first, &end, |key, value| {
                 let subject = subject::subject_of(key);
-                if shown == most {
+                if scanned == max_rows {
                     next = Some(subject.to_vec());
                     return Ok(ControlFlow::Break(()));
                 }
-                shown += 1;
-                match self.held.get(subject) {
+                scanned += 1;
+                match self.cache.get(subject) {
                     _ if !filters.matches(subject) => {}
-                    Some(held) if held.gone => {}
-                    Some(held) => show(subject, &held.row)?,
-                    None => show(subject, &decode(rows, value)?)?,
+                    Some(cached) if cached.is_deleted => {}
+                    Some(cached) => visit(subject, &cached.row)?,
+                    None => visit(subject, &decode(rows, value)?)?,
                 }
                 Ok(ControlFlow::Continue(()))
             })?;
@@ -416,30 +424,30 @@ impl Subjects {
         rows: &Rows,
         stream: StreamId,
         filters: &Filters,
-        mut show: impl FnMut(&[u8], &SubjectRow) -> Result<ControlFlow<()>, StorageError>,
+        mut visit: impl FnMut(&[u8], &SubjectRow) -> Result<ControlFlow<()>, StorageError>,
     ) -> Result<(), StorageError> {
         if filters.are_literal() {
-            return self.scan(rows, stream, filters, show);
+            return self.scan(rows, stream, filters, visit);
         }
-        let mut held: Vec<(&[u8], &Held)> = self
-            .held
+        let mut cached: Vec<(&[u8], &CachedSubject)> = self
+            .cache
             .matching(filters)
-            .filter(|(_, held)| !held.gone)
+            .filter(|(_, cached)| !cached.is_deleted)
             .collect();
-        held.sort_unstable_by_key(|(subject, _)| *subject);
-        let mut held = held.into_iter().peekable();
+        cached.sort_unstable_by_key(|(subject, _)| *subject);
+        let mut cached = cached.into_iter().peekable();
         for (start, end) in key_ranges(rows, stream, filters) {
             let mut ended = false;
             rows.scan(&start, &end, |key, value| {
                 let subject = subject::subject_of(key);
                 let mut flow = ControlFlow::Continue(());
                 while flow.is_continue()
-                    && let Some((before, held)) = held.next_if(|(next, _)| *next < subject)
+                    && let Some((before, cached)) = cached.next_if(|(next, _)| *next < subject)
                 {
-                    flow = show(before, &held.row)?;
+                    flow = visit(before, &cached.row)?;
                 }
-                if flow.is_continue() && filters.matches(subject) && !self.held.contains_key(subject) {
-                    flow = show(subject, &decode(rows, value)?)?;
+                if flow.is_continue() && filters.matches(subject) && !self.cache.contains_key(subject) {
+                    flow = visit(subject, &decode(rows, value)?)?;
                 }
                 ended = flow.is_break();
                 Ok(flow)
@@ -448,8 +456,8 @@ impl Subjects {
                 return Ok(());
             }
         }
-        for (subject, held) in held {
-            if show(subject, &held.row)?.is_break() {
+        for (subject, cached) in cached {
+            if visit(subject, &cached.row)?.is_break() {
                 break;
             }
         }
@@ -464,7 +472,7 @@ fn key_ranges(rows: &Rows, stream: StreamId, filters: &Filters) -> impl Iterator
         let end = if range.is_exact {
             keys::after(&start)
         } else {
-            keys::behind(&start)
+            keys::prefix_end(&start)
         };
         (start, end)
     })

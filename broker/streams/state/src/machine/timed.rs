@@ -3,9 +3,9 @@
 use mainstem_record::{Record, headers};
 use mainstem_storage::StorageError;
 
-use super::context::{Context, record_at};
-use super::publish::{Message, Place};
-use super::remove::STEP;
+use super::context::{Context, record_at_position};
+use super::publish::{LogSlot, RecordInfo};
+use super::remove::MAX_MESSAGES_PER_COMMAND;
 use super::stream::StreamState;
 use super::{MAX_SEQ, Position};
 use crate::command::{Conditions, Cycle, Outcome, Publish, Rollup, Timed, TimedAction};
@@ -24,7 +24,7 @@ impl StreamState {
         &mut self,
         cx: &mut Context,
         position: &Position,
-        message: &Message<'_>,
+        message: &RecordInfo<'_>,
     ) -> Result<(), StorageError> {
         let cursors = self.cursors();
         cursors.aging_ns = cursors.aging_ns.min(position.timestamp_ns);
@@ -44,7 +44,7 @@ impl StreamState {
         &mut self,
         cx: &mut Context,
         position: &Position,
-        message: &Message<'_>,
+        message: &RecordInfo<'_>,
     ) -> Result<(), StorageError> {
         if let Some(due_ns) = self.config.expiry_ns(message.headers, position.timestamp_ns) {
             self.set_deadline(&mut cx.rows, Index::Expiry, position.seq, due_ns)?;
@@ -67,7 +67,7 @@ impl StreamState {
     }
 
     /// Applies the next firing times of schedules from a move or an archive.
-    pub(super) fn take_schedules(
+    pub(super) fn receive_schedules(
         &mut self,
         cx: &mut Context,
         firings: &[(u64, u64)],
@@ -82,7 +82,7 @@ impl StreamState {
 
     /// The subject of the schedule that a message cancels.
     #[inline]
-    pub(super) fn cancelled_by<'a>(&self, message: &Message<'a>) -> Option<&'a [u8]> {
+    pub(super) fn cancelled_by<'a>(&self, message: &RecordInfo<'a>) -> Option<&'a [u8]> {
         let cancels = self.config.allow_msg_schedules && Directive::decode(message.properties)?.cancels;
         cancels.then(|| headers::value(message.headers, timed::SCHEDULER))?
     }
@@ -114,13 +114,13 @@ impl StreamState {
     pub(super) fn apply_timed(
         &mut self,
         cx: &mut Context,
-        place: Place,
+        slot: LogSlot,
         timed: &Timed<'_>,
     ) -> Result<Outcome, StorageError> {
         if self.config.sealed {
             return Ok(Outcome::Refused(Error::StreamSealed));
         }
-        if let Some(message) = timed.record.as_ref().and_then(Message::of)
+        if let Some(message) = timed.record.as_ref().and_then(RecordInfo::from_record)
             && let Some(error) =
                 self.check_writable()
                     .or(self.check_outbox(cx, message.subject, Cycle::None)?)
@@ -130,12 +130,12 @@ impl StreamState {
         let record = timed
             .record
             .filter(|_| self.last_seq < MAX_SEQ)
-            .and_then(|record| Some((record, Message::of(&record)?)));
+            .and_then(|record| Some((record, RecordInfo::from_record(&record)?)));
         match (timed.action, self.position(&cx.rows, timed.seq)?) {
             (TimedAction::Index, _) => self.index_backlog(cx, timed.seq)?,
             // A repair may have left deadlines without a message.
             (_, None) => self.remove_deadlines(&mut cx.rows, timed.seq)?,
-            (TimedAction::Expire, Some(position)) => self.expire_message(cx, place, &position, record)?,
+            (TimedAction::Expire, Some(position)) => self.expire_message(cx, slot, &position, record)?,
             (TimedAction::Fire { due_ns, .. }, _) if self.firing_ns(&cx.rows, timed.seq)? != due_ns => {}
             (
                 TimedAction::Fire {
@@ -154,7 +154,7 @@ impl StreamState {
                         rollup,
                         ..Conditions::default()
                     };
-                    return self.commit(cx, place, &Publish { conditions, record }, &message);
+                    return self.commit(cx, slot, &Publish { conditions, record }, &message);
                 }
             }
         }
@@ -164,20 +164,20 @@ impl StreamState {
     fn expire_message(
         &mut self,
         cx: &mut Context,
-        place: Place,
+        slot: LogSlot,
         position: &Position,
-        marker: Option<(Record<'_>, Message<'_>)>,
+        marker: Option<(Record<'_>, RecordInfo<'_>)>,
     ) -> Result<(), StorageError> {
         let subject = self.subject_at(cx, position)?;
         let is_last = matches!(self.subjects.summary(&cx.rows, self.id, &subject)?, Some((1, ..)));
         let Some((record, marker)) = marker.filter(|_| is_last && self.has_interest_in(&subject)) else {
             return self.remove_known(cx, position, &subject);
         };
-        self.enqueue_republish(cx, self.last_seq + 1, place.timestamp_ns, &record)?;
+        self.enqueue_republish(cx, self.last_seq + 1, slot.timestamp_ns, &record)?;
         // Removing the message first keeps the marker from evicting another one.
         self.remove_known(cx, position, &subject)?;
-        let seq = self.store(cx, place, &marker)?;
-        self.note_id(cx, place, &Conditions::default(), seq);
+        let seq = self.store(cx, slot, &marker)?;
+        self.record_msg_id(cx, slot, &Conditions::default(), seq);
         Ok(())
     }
 
@@ -186,13 +186,13 @@ impl StreamState {
             return Ok(());
         };
         let (end, mut count, mut bytes) = (end.min(self.last_seq + 1), 0, 0);
-        while from < end && count < STEP && bytes < INDEX_BYTES {
+        while from < end && count < MAX_MESSAGES_PER_COMMAND && bytes < INDEX_BYTES {
             let seq = self.next_live(&cx.rows, from)?.unwrap_or(end);
             if let Some(position) = self.position(&cx.rows, seq)? {
                 let entry = cx.entry(position.index)?;
-                let message = record_at(&entry, &position)
+                let message = record_at_position(&entry, &position)
                     .as_ref()
-                    .and_then(Message::of)
+                    .and_then(RecordInfo::from_record)
                     .ok_or_else(|| cx.no_record(&position))?;
                 self.index_message(cx, &position, &message)?;
                 bytes += u64::from(position.size);

@@ -7,18 +7,18 @@ use mainstem_storage::StorageError;
 
 use super::consumer::Activity;
 use super::context::{Change, Context};
-use super::held::Grown;
-use super::liveness::Look;
+use super::liveness::SearchHint;
 use super::matcher::Matcher;
 use super::rows::Rows;
 use super::stream::StreamState;
+use super::usage::UsageDelta;
 use super::{Position, Streams, postings};
 use crate::command::{ConsumerId, StreamId};
 use crate::keys::subject::SubjectRow;
 use crate::matching::Filters;
 
 /// Matches among at most this many trailing messages are counted by scanning them. Small in tests.
-const NEAR: u64 = if cfg!(test) { 4 } else { 256 };
+const LINEAR_COUNT_DISTANCE: u64 = if cfg!(test) { 4 } else { 256 };
 
 /// A group's state between two entries.
 pub struct View {
@@ -31,7 +31,7 @@ pub struct View {
     pub(super) matcher: Matcher,
     pub(super) commands_since_sweep: usize,
     /// Per-stream search hints for log cleaning.
-    pub(super) looks: HashMap<StreamId, Look>,
+    pub(super) search_hints: HashMap<StreamId, SearchHint>,
 }
 
 /// A subject and its message count.
@@ -51,7 +51,7 @@ impl View {
 
     /// Stores the times of a consumer's last delivery and ack.
     #[inline]
-    pub fn note_activity(&mut self, stream: StreamId, consumer: ConsumerId, activity: Activity) {
+    pub fn set_activity(&mut self, stream: StreamId, consumer: ConsumerId, activity: Activity) {
         let stream = self.streams.get_mut(&stream);
         if let Some(consumer) = stream.and_then(|stream| stream.consumers.get_mut(&consumer)) {
             consumer.activity = activity;
@@ -73,7 +73,7 @@ impl View {
     /// stream is passed as `None`.
     pub fn take_changes<T>(
         &mut self,
-        mut look: impl FnMut(StreamId, Option<(&StreamState, Change)>) -> T,
+        mut visit: impl FnMut(StreamId, Option<(&StreamState, Change)>) -> T,
     ) -> Vec<T> {
         let changed = std::mem::take(&mut self.cx.changed);
         let changed = changed.into_iter().map(|id| {
@@ -81,32 +81,32 @@ impl View {
                 let change = std::mem::take(&mut stream.change);
                 (&**stream, change)
             });
-            look(id, stream)
+            visit(id, stream)
         });
         changed.collect()
     }
 
     pub(super) fn is_changed(&self) -> bool {
-        !self.cx.changed.is_empty() || self.cx.held.is_changed()
+        !self.cx.changed.is_empty() || self.cx.usage.is_changed()
     }
 
     /// Takes the changes in account usage since the last call.
     #[inline]
-    pub fn take_grown(&mut self) -> Vec<Grown> {
-        self.cx.held.take()
+    pub fn take_usage_deltas(&mut self) -> Vec<UsageDelta> {
+        self.cx.usage.take()
     }
 
     /// Releases all usage before the state is dropped. Returns deltas that cancel everything that
     /// [`take_usage_deltas`](View::take_usage_deltas) reported.
     #[inline]
-    pub fn give_up_held(&mut self) -> Vec<Grown> {
-        let held = std::mem::take(&mut self.cx.held);
-        self.cx.held.replace(&held);
-        self.cx.held.take()
+    pub fn release_usage(&mut self) -> Vec<UsageDelta> {
+        let usage = std::mem::take(&mut self.cx.usage);
+        self.cx.usage.inherit_reported(&usage);
+        self.cx.usage.take()
     }
 
     /// Borrows a stream together with the shared context.
-    pub(super) fn parts(&mut self, id: StreamId) -> Option<(&mut StreamState, &mut Context)> {
+    pub(super) fn stream_and_context(&mut self, id: StreamId) -> Option<(&mut StreamState, &mut Context)> {
         let stream = self.streams.get_mut(&id)?;
         Some((stream, &mut self.cx))
     }
@@ -114,39 +114,39 @@ impl View {
     /// The position of a message; `None` if it does not exist.
     #[inline]
     pub fn position(&mut self, id: StreamId, seq: u64) -> Result<Option<Position>, StorageError> {
-        match self.parts(id) {
+        match self.stream_and_context(id) {
             Some((stream, cx)) => stream.position(&cx.rows, seq),
             None => Ok(None),
         }
     }
 
     /// Returns those of `seqs` that have no message.
-    pub fn not_there(
+    pub fn missing_seqs(
         &mut self,
         id: StreamId,
         seqs: impl Iterator<Item = u64>,
     ) -> Result<Vec<u64>, StorageError> {
-        let Some((stream, cx)) = self.parts(id) else {
+        let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(Vec::new());
         };
-        let mut gone = Vec::new();
+        let mut missing = Vec::new();
         for seq in seqs {
             let is_inside = (stream.first_seq..=stream.last_seq).contains(&seq);
             if is_inside && stream.num_deleted() > 0 {
                 // Cache the block, since neighboring sequences are likely to be checked next.
-                stream.deleted.hold_range(&cx.rows, id, seq, seq)?;
+                stream.deleted.load_range(&cx.rows, id, seq, seq)?;
             }
             if !stream.is_live(&cx.rows, seq)? {
-                gone.push(seq);
+                missing.push(seq);
             }
         }
-        Ok(gone)
+        Ok(missing)
     }
 
     /// Whether the message `seq` exists and matches.
     #[inline]
     pub fn is_match(&mut self, id: StreamId, filters: &Filters, seq: u64) -> Result<bool, StorageError> {
-        let Some((stream, cx)) = self.parts(id) else {
+        let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(false);
         };
         match stream.position(&cx.rows, seq)? {
@@ -195,7 +195,7 @@ impl View {
             && let Some(seq) = self.matcher.next(cx, stream, filters, from)?
         {
             let position = stream.runs.position(&cx.rows, id, seq)?;
-            into.push(position.ok_or_else(|| cx.lost(id, seq))?);
+            into.push(position.ok_or_else(|| cx.missing_from_index(id, seq))?);
             from = seq + 1;
         }
         Ok(())
@@ -217,7 +217,7 @@ impl View {
 
     /// The last message that matches.
     pub fn last_match(&mut self, id: StreamId, filters: &Filters) -> Result<Option<Position>, StorageError> {
-        match self.parts(id) {
+        match self.stream_and_context(id) {
             Some((stream, cx)) => stream.last_match(cx, filters),
             None => Ok(None),
         }
@@ -226,40 +226,40 @@ impl View {
     /// The bytes that a queue's messages count toward its byte limit.
     #[inline]
     pub fn weight(&mut self, id: StreamId) -> Result<u64, StorageError> {
-        self.parts(id)
+        self.stream_and_context(id)
             .map_or(Ok(0), |(stream, cx)| stream.weight(&cx.rows))
     }
 
     /// The exact number of matching messages at or after `from`.
     pub fn count_from(&mut self, id: StreamId, filters: &Filters, from: u64) -> Result<u64, StorageError> {
-        if let Some(count) = self.count_near(id, filters, from)? {
+        if let Some(count) = self.count_if_cheap(id, filters, from)? {
             return Ok(count);
         }
-        let Some((stream, cx)) = self.parts(id) else {
+        let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(0);
         };
         let rows = &cx.rows;
         let (mut count, mut subjects) = (0, 0);
         stream.subjects.scan(rows, id, filters, |subject, row| {
-            let prefix = postings::blocks_of(rows, id, subject);
+            let prefix = postings::block_prefix(rows, id, subject);
             count += postings::count_postings(rows, &prefix, row, from)?;
             subjects += 1;
             Ok(ControlFlow::Continue(()))
         })?;
         if subjects == stream.num_subjects {
-            stream.note_covering(filters);
+            stream.record_covering(filters);
         }
         Ok(count)
     }
 
     /// Like [`count_from`](View::count_from), but returns `None` if that would scan all matching subjects or many messages.
-    pub fn count_near(
+    pub fn count_if_cheap(
         &mut self,
         id: StreamId,
         filters: &Filters,
         from: u64,
     ) -> Result<Option<u64>, StorageError> {
-        let Some((stream, cx)) = self.parts(id) else {
+        let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(Some(0));
         };
         let from = from.max(stream.first_seq);
@@ -273,16 +273,16 @@ impl View {
             let Some(row) = stream.subjects.get(&cx.rows, id, subject)? else {
                 return Ok(Some(0));
             };
-            let prefix = postings::blocks_of(&cx.rows, id, subject);
+            let prefix = postings::block_prefix(&cx.rows, id, subject);
             return postings::count_postings(&cx.rows, &prefix, &row, from).map(Some);
         }
-        if stream.last_seq - from >= NEAR {
+        if stream.last_seq - from >= LINEAR_COUNT_DISTANCE {
             return Ok(None);
         }
         let (mut count, mut seq) = (0, from);
         while let Some(live) = stream.next_live(&cx.rows, seq)? {
             let Some(position) = stream.runs.position(&cx.rows, id, live)? else {
-                return Err(cx.lost(id, live));
+                return Err(cx.missing_from_index(id, live));
             };
             let subject = stream.subject_at(cx, &position)?;
             count += u64::from(filters.matches(&subject));
@@ -321,12 +321,12 @@ impl View {
         filters: &Filters,
         up_to: u64,
     ) -> Result<Vec<Position>, StorageError> {
-        let last = self.last_of_few_subjects(id, filters, up_to, usize::MAX)?;
+        let last = self.last_per_subject_limited(id, filters, up_to, usize::MAX)?;
         Ok(last.unwrap_or_default())
     }
 
     /// Like [`last_per_subject`](View::last_per_subject), but returns `None` if more than `limit` subjects match.
-    pub fn last_of_few_subjects(
+    pub fn last_per_subject_limited(
         &mut self,
         id: StreamId,
         filters: &Filters,
@@ -337,9 +337,9 @@ impl View {
             return Ok(Some(Vec::new()));
         };
         let rows = &self.cx.rows;
-        let mut last = LastOfEach::new(up_to);
+        let mut last = LastPerSubject::new(up_to);
         stream.subjects.scan(rows, id, filters, |subject, row| {
-            last.note(rows, id, subject, row)?;
+            last.add(rows, id, subject, row)?;
             Ok(match last.len() > limit {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),
@@ -356,29 +356,29 @@ impl View {
     /// One page of [`last_per_subject`](View::last_per_subject), so that the lock can be released in between. Reads up to
     /// `max_rows` subjects starting at `from` (`None` at first), and also returns the next `from`. The positions are unordered,
     /// and may repeat across pages.
-    pub fn last_of_some_subjects(
+    pub fn last_per_subject_page(
         &mut self,
         id: StreamId,
         filters: &Filters,
         up_to: u64,
-        (from, most): (Option<&[u8]>, usize),
+        (from, max_rows): (Option<&[u8]>, usize),
     ) -> Result<(Vec<Position>, Option<Vec<u8>>), StorageError> {
         let Some(stream) = self.streams.get_mut(&id) else {
             return Ok((Vec::new(), None));
         };
         let rows = &self.cx.rows;
-        let mut last = LastOfEach::new(up_to);
+        let mut last = LastPerSubject::new(up_to);
         let next = stream
             .subjects
-            .scan_some(rows, id, filters, (from, most), |subject, row| {
-                last.note(rows, id, subject, row)
+            .scan_page(rows, id, filters, (from, max_rows), |subject, row| {
+                last.add(rows, id, subject, row)
             })?;
         Ok((last.positions(rows, stream)?, next))
     }
 
     /// Appends one page of matching subjects with their first and last sequences. Pages work as in
     /// [`last_per_subject_page`](View::last_per_subject_page).
-    pub fn some_subjects(
+    pub fn subjects_page(
         &self,
         id: StreamId,
         filters: &Filters,
@@ -390,7 +390,7 @@ impl View {
         };
         stream
             .subjects
-            .scan_some(&self.cx.rows, id, filters, step, |subject, row| {
+            .scan_page(&self.cx.rows, id, filters, step, |subject, row| {
                 found.push((subject.into(), row.first..=row.last.seq));
                 Ok(())
             })
@@ -398,7 +398,7 @@ impl View {
 
     /// Sequence of the first message stored at or after `at_ns`, or the next sequence if there is none.
     pub fn seq_at_time(&mut self, id: StreamId, at_ns: u64) -> Result<u64, StorageError> {
-        let Some((stream, cx)) = self.parts(id) else {
+        let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(1);
         };
         let (mut low, mut high) = (stream.first_seq, stream.last_seq + 1);
@@ -428,7 +428,7 @@ impl View {
             return Ok(deleted);
         };
         let (first, last) = (stream.first_seq, stream.last_seq);
-        stream.deleted.each(&self.cx.rows, id, first, last, |seq| {
+        stream.deleted.for_each(&self.cx.rows, id, first, last, |seq| {
             if deleted.len() >= limit {
                 return ControlFlow::Break(());
             }
@@ -440,14 +440,14 @@ impl View {
 }
 
 /// Collects each subject's last message at or below a sequence.
-struct LastOfEach {
+struct LastPerSubject {
     up_to: u64,
     last: Vec<Position>,
     /// Sequences for subjects that also have messages above `up_to`. Their positions must still be looked up.
     earlier: Vec<u64>,
 }
 
-impl LastOfEach {
+impl LastPerSubject {
     /// An `up_to` of 0 means no bound.
     fn new(up_to: u64) -> Self {
         Self {
@@ -461,7 +461,7 @@ impl LastOfEach {
         self.last.len() + self.earlier.len()
     }
 
-    fn note(
+    fn add(
         &mut self,
         rows: &Rows,
         id: StreamId,
@@ -471,7 +471,7 @@ impl LastOfEach {
         if row.last.seq <= self.up_to {
             self.last.push(row.last);
         } else if row.first <= self.up_to {
-            let prefix = postings::blocks_of(rows, id, subject);
+            let prefix = postings::block_prefix(rows, id, subject);
             let earlier = postings::last_posting_to(rows, &prefix, row, self.up_to)?;
             self.earlier.extend(earlier);
         }
@@ -503,15 +503,15 @@ impl StreamState {
                 break;
             };
             let Some(run) = self.runs.run_from(&cx.rows, self.id, live)? else {
-                return Err(cx.lost(self.id, live));
+                return Err(cx.missing_from_index(self.id, live));
             };
-            let is_whole = self.num_deleted() == 0;
+            let has_no_gaps = self.num_deleted() == 0;
             seq = live;
             while seq <= run.last_seq() && into.len() < end {
-                if !is_whole && !self.is_live(&cx.rows, seq)? {
+                if !has_no_gaps && !self.is_live(&cx.rows, seq)? {
                     break;
                 }
-                into.push(Position::of(&run, seq));
+                into.push(Position::in_run(&run, seq));
                 seq += 1;
             }
         }

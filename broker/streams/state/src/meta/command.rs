@@ -6,9 +6,9 @@ use bytes::Bytes;
 use mainstem_record::{Reader, Writer};
 
 use super::RestoreCommand;
-use super::members::{GroupRecord, NodeRecord, NodeState, Start};
-use super::names::Placed;
-use super::rows::{self, Invalid, name};
+use super::catalog::StreamRecord;
+use super::members::{GroupRecord, NodeRecord, NodeState, StartId};
+use super::rows::{self, InvalidMetadata, name};
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
@@ -25,7 +25,7 @@ const SET_STATE: u8 = 32;
 const CHANGE_GROUP: u8 = 33;
 const REMOVE_GROUP: u8 = 34;
 const STARTED: u8 = 35;
-const USE_LEVEL: u8 = 36;
+const ACTIVATE_FORMAT: u8 = 36;
 const UPDATE_IF: u8 = 37;
 const DELETE_IF: u8 = 38;
 const RESTORE: u8 = 40;
@@ -72,7 +72,7 @@ pub enum MetaCommand {
     /// Ends a move: commits it if `moved`, and otherwise aborts it. The first outcome recorded wins.
     EndMove {
         id: StreamId,
-        number: u64,
+        move_id: u64,
         moved: bool,
     },
     /// Sets a node's lifecycle state. `Gone` is final.
@@ -92,45 +92,45 @@ pub enum MetaCommand {
     /// Records a node's start. Refused if a later start is recorded, which means that its data directory was rolled back.
     Started {
         node: u64,
-        start: Start,
+        start: StartId,
     },
     /// Activates a format version. Has no effect if a later one is active.
-    UseLevel(u32),
+    ActivateFormat(u32),
     /// Requires format 5.
     Restore(RestoreCommand),
 }
 
 /// The result of applying a metadata command.
-pub type MetaOutcome = Result<Changed, Error>;
+pub type MetaOutcome = Result<MetaChange, Error>;
 
 /// The metadata that a command changed.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Changed {
+pub enum MetaChange {
     /// The stream's new record; for a deletion, its last one.
-    Stream(Arc<Placed>),
+    Stream(Arc<StreamRecord>),
     Members,
 }
 
-impl Changed {
+impl MetaChange {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Members => out.put_u8(0),
-            Self::Stream(placed) => {
+            Self::Stream(record) => {
                 out.put_u8(1);
-                out.put_varint(placed.id.0);
-                out.extend_from_slice(&rows::encode(placed));
+                out.put_varint(record.id.0);
+                out.extend_from_slice(&rows::encode(record));
             }
         }
     }
 
-    pub fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+    pub fn decode(bytes: &mut Reader<'_>) -> Result<Self, InvalidMetadata> {
         match bytes.u8()? {
             0 => Ok(Self::Members),
             1 => {
                 let id = StreamId(bytes.varint()?);
-                Ok(Self::Stream(Arc::new(rows::decode_placed(id, bytes)?)))
+                Ok(Self::Stream(Arc::new(rows::decode_stream(id, bytes)?)))
             }
-            other => Err(Invalid::Kind(other)),
+            other => Err(InvalidMetadata::Kind(other)),
         }
     }
 }
@@ -202,9 +202,9 @@ impl MetaCommand {
                 out.put_u8(RESTORE);
                 command.encode(&mut out);
             }
-            Self::UseLevel(level) => {
-                out.put_u8(USE_LEVEL);
-                out.put_u32(*level);
+            Self::ActivateFormat(version) => {
+                out.put_u8(ACTIVATE_FORMAT);
+                out.put_u32(*version);
             }
             Self::RemoveGroup { group } => {
                 out.put_u8(REMOVE_GROUP);
@@ -215,10 +215,10 @@ impl MetaCommand {
                 out.put_varint(id.0);
                 out.put_varint(u64::from(*to));
             }
-            Self::EndMove { id, number, moved } => {
+            Self::EndMove { id, move_id, moved } => {
                 out.put_u8(END_MOVE);
                 out.put_varint(id.0);
-                out.put_varint(*number);
+                out.put_varint(*move_id);
                 out.put_u8(u8::from(*moved));
             }
         }
@@ -230,11 +230,11 @@ impl MetaCommand {
         Self::decode(bytes).is_ok()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Invalid> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, InvalidMetadata> {
         let mut bytes = Reader::new(bytes);
         match bytes.u8()? {
             VERSION => {}
-            other => return Err(Invalid::Version(other)),
+            other => return Err(InvalidMetadata::Version(other)),
         }
         match bytes.u8()? {
             CREATE => Ok(Self::Create {
@@ -272,23 +272,23 @@ impl MetaCommand {
             }),
             STARTED => Ok(Self::Started {
                 node: bytes.varint()?,
-                start: Start::decode(&mut bytes)?,
+                start: StartId::decode(&mut bytes)?,
             }),
             RESTORE => RestoreCommand::decode(&mut bytes).map(Self::Restore),
-            USE_LEVEL => Ok(Self::UseLevel(bytes.u32()?)),
+            ACTIVATE_FORMAT => Ok(Self::ActivateFormat(bytes.u32()?)),
             REMOVE_GROUP => Ok(Self::RemoveGroup {
-                group: u32::try_from(bytes.varint()?).map_err(|_| Invalid::Key)?,
+                group: u32::try_from(bytes.varint()?).map_err(|_| InvalidMetadata::Key)?,
             }),
             BEGIN_MOVE => Ok(Self::BeginMove {
                 id: StreamId(bytes.varint()?),
-                to: u32::try_from(bytes.varint()?).map_err(|_| Invalid::Key)?,
+                to: u32::try_from(bytes.varint()?).map_err(|_| InvalidMetadata::Key)?,
             }),
             END_MOVE => Ok(Self::EndMove {
                 id: StreamId(bytes.varint()?),
-                number: bytes.varint()?,
+                move_id: bytes.varint()?,
                 moved: bytes.u8()? != 0,
             }),
-            other => Err(Invalid::Kind(other)),
+            other => Err(InvalidMetadata::Kind(other)),
         }
     }
 }
@@ -298,12 +298,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn commands_round_trip() {
         let config = StreamConfig {
             name: "S".into(),
             ..StreamConfig::default()
         };
-        let group = GroupRecord::new(16, mainstem_storage::Kept::Synced, [1, 2, 3].into());
+        let group = GroupRecord::new(16, mainstem_storage::Durability::Synced, [1, 2, 3].into());
         for command in [
             MetaCommand::Create {
                 account: "A".into(),
@@ -339,12 +339,12 @@ mod tests {
                 },
             },
             MetaCommand::RemoveGroup { group: 300 },
-            MetaCommand::UseLevel(2),
+            MetaCommand::ActivateFormat(2),
             MetaCommand::Started {
                 node: 7,
-                start: Start {
+                start: StartId {
                     number: 3,
-                    word: u64::MAX,
+                    nonce: u64::MAX,
                 },
             },
             MetaCommand::BeginMove {
@@ -353,7 +353,7 @@ mod tests {
             },
             MetaCommand::EndMove {
                 id: StreamId(9),
-                number: 1 << 40,
+                move_id: 1 << 40,
                 moved: true,
             },
         ] {

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mainstem_record::{Reader, Writer};
-use mainstem_storage::Kept;
+use mainstem_storage::Durability;
 
-use super::rows::{Invalid, name};
+use super::rows::{InvalidMetadata, name};
 
 /// The first clustered group ID. Lower IDs belong to a standalone node, and have records only once it has grown into a cluster.
 pub const FIRST_GROUP: u32 = 16;
 
 /// Maximum members per group and tags per node.
-const MAX_LIST: u64 = 1024;
+const MAX_LIST_LEN: u64 = 1024;
 
 /// A cluster node's identity, as it announces it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,21 +41,21 @@ pub enum NodeState {
 /// Identifies one start of a node, by a counter and a random nonce. A node whose data directory was rolled back repeats a
 /// counter value with a different nonce.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Start {
+pub struct StartId {
     pub number: u64,
-    pub word: u64,
+    pub nonce: u64,
 }
 
 /// A data group's metadata record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRecord {
     pub id: u32,
-    pub kept: Kept,
+    pub durability: Durability,
     /// The nodes that should have a replica. The group's leader converges on this set.
     pub members: BTreeSet<u64>,
     /// The nodes that may bootstrap the group. For a memory group, these are the voters as of its last change: it is
     /// bootstrapped again once all of them have restarted.
-    pub founders: BTreeSet<u64>,
+    pub initial_voters: BTreeSet<u64>,
     /// The desired number of members. There are fewer if the cluster has too few nodes.
     pub replicas: usize,
 }
@@ -66,11 +66,11 @@ pub struct Members {
     nodes: BTreeMap<u64, Arc<NodeRecord>>,
     /// States of the nodes that are not active.
     states: BTreeMap<u64, NodeState>,
-    starts: BTreeMap<u64, Start>,
+    starts: BTreeMap<u64, StartId>,
     groups: BTreeMap<u32, Arc<GroupRecord>>,
     next_group: u32,
     /// The active format version: the newest that may have been written. It never decreases.
-    pub level: u32,
+    pub format_version: u32,
 }
 
 impl Default for Members {
@@ -81,7 +81,7 @@ impl Default for Members {
             starts: BTreeMap::new(),
             groups: BTreeMap::new(),
             next_group: FIRST_GROUP,
-            level: 1,
+            format_version: 1,
         }
     }
 }
@@ -99,8 +99,8 @@ impl Members {
 
     /// The current nodes, ordered by ID.
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
-        let is_there = |node: &&Arc<NodeRecord>| self.state(node.id) != NodeState::Gone;
-        self.nodes.values().filter(is_there)
+        let is_member = |node: &&Arc<NodeRecord>| self.state(node.id) != NodeState::Gone;
+        self.nodes.values().filter(is_member)
     }
 
     /// The nodes that accept replicas, ordered by ID.
@@ -124,7 +124,7 @@ impl Members {
     }
 
     /// Whether the node is known and has not been removed.
-    pub fn is_there(&self, id: u64) -> bool {
+    pub fn is_member(&self, id: u64) -> bool {
         self.nodes.contains_key(&id) && self.state(id) != NodeState::Gone
     }
 
@@ -154,11 +154,11 @@ impl Members {
     }
 
     /// The node's last recorded start.
-    pub fn start(&self, id: u64) -> Start {
+    pub fn start(&self, id: u64) -> StartId {
         self.starts.get(&id).copied().unwrap_or_default()
     }
 
-    pub(crate) fn set_start(&mut self, id: u64, start: Start) {
+    pub(crate) fn set_start(&mut self, id: u64, start: StartId) {
         self.starts.insert(id, start);
     }
 
@@ -188,7 +188,7 @@ impl NodeRecord {
         }
     }
 
-    pub fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+    pub fn decode(bytes: &mut Reader<'_>) -> Result<Self, InvalidMetadata> {
         Ok(Self {
             id: bytes.varint()?,
             name: name(bytes)?.into(),
@@ -200,21 +200,21 @@ impl NodeRecord {
     }
 }
 
-impl Start {
+impl StartId {
     /// Whether this start is later than `other`, or the same.
-    pub(super) fn is_behind_or_is(self, other: Self) -> bool {
+    pub(super) fn is_same_or_after(self, other: Self) -> bool {
         self.number > other.number || self == other
     }
 
     pub fn encode(self, out: &mut Vec<u8>) {
         out.put_varint(self.number);
-        out.put_varint(self.word);
+        out.put_varint(self.nonce);
     }
 
-    pub fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+    pub fn decode(bytes: &mut Reader<'_>) -> Result<Self, InvalidMetadata> {
         Ok(Self {
             number: bytes.varint()?,
-            word: bytes.varint()?,
+            nonce: bytes.varint()?,
         })
     }
 }
@@ -229,24 +229,24 @@ impl NodeState {
         });
     }
 
-    pub(super) fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+    pub(super) fn decode(bytes: &mut Reader<'_>) -> Result<Self, InvalidMetadata> {
         match bytes.u8()? {
             0 => Ok(Self::Active),
             1 => Ok(Self::Draining),
             2 => Ok(Self::Leaving),
             3 => Ok(Self::Gone),
-            other => Err(Invalid::Kind(other)),
+            other => Err(InvalidMetadata::Kind(other)),
         }
     }
 }
 
 impl GroupRecord {
     /// A new group, which `members` bootstrap.
-    pub fn new(id: u32, kept: Kept, members: BTreeSet<u64>) -> Self {
+    pub fn new(id: u32, durability: Durability, members: BTreeSet<u64>) -> Self {
         Self {
             id,
-            kept,
-            founders: members.clone(),
+            durability,
+            initial_voters: members.clone(),
             replicas: members.len(),
             members,
         }
@@ -255,14 +255,14 @@ impl GroupRecord {
     /// Encodes the full record: the fields of [`encode_new`](Self::encode_new), then those that can differ from a new group's.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         self.encode_new(out);
-        put_set(out, &self.founders);
+        put_set(out, &self.initial_voters);
         out.put_varint(self.replicas as u64);
     }
 
-    pub(super) fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+    pub(super) fn decode(bytes: &mut Reader<'_>) -> Result<Self, InvalidMetadata> {
         let new = Self::decode_new(bytes)?;
         Ok(Self {
-            founders: set(bytes)?,
+            initial_voters: set(bytes)?,
             replicas: count(bytes)? as usize,
             ..new
         })
@@ -271,23 +271,23 @@ impl GroupRecord {
     /// Encodes a new group, whose initial voters and replica count follow from its members.
     pub(super) fn encode_new(&self, out: &mut Vec<u8>) {
         out.put_varint(u64::from(self.id));
-        out.put_u8(match self.kept {
-            Kept::Synced => 0,
-            Kept::Async => 1,
-            Kept::Memory => 2,
+        out.put_u8(match self.durability {
+            Durability::Synced => 0,
+            Durability::Async => 1,
+            Durability::Memory => 2,
         });
         put_set(out, &self.members);
     }
 
-    pub(super) fn decode_new(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
-        let id = u32::try_from(bytes.varint()?).map_err(|_| Invalid::Key)?;
-        let kept = match bytes.u8()? {
-            0 => Kept::Synced,
-            1 => Kept::Async,
-            2 => Kept::Memory,
-            other => return Err(Invalid::Kind(other)),
+    pub(super) fn decode_new(bytes: &mut Reader<'_>) -> Result<Self, InvalidMetadata> {
+        let id = u32::try_from(bytes.varint()?).map_err(|_| InvalidMetadata::Key)?;
+        let durability = match bytes.u8()? {
+            0 => Durability::Synced,
+            1 => Durability::Async,
+            2 => Durability::Memory,
+            other => return Err(InvalidMetadata::Kind(other)),
         };
-        Ok(Self::new(id, kept, set(bytes)?))
+        Ok(Self::new(id, durability, set(bytes)?))
     }
 }
 
@@ -298,15 +298,15 @@ fn put_set(out: &mut Vec<u8>, nodes: &BTreeSet<u64>) {
     }
 }
 
-fn set(bytes: &mut Reader<'_>) -> Result<BTreeSet<u64>, Invalid> {
+fn set(bytes: &mut Reader<'_>) -> Result<BTreeSet<u64>, InvalidMetadata> {
     let nodes = (0..count(bytes)?).map(|_| bytes.varint());
     Ok(nodes.collect::<Result<_, _>>()?)
 }
 
-fn count(bytes: &mut Reader<'_>) -> Result<u64, Invalid> {
+fn count(bytes: &mut Reader<'_>) -> Result<u64, InvalidMetadata> {
     match bytes.varint()? {
-        count @ ..=MAX_LIST => Ok(count),
-        _ => Err(Invalid::Key),
+        count @ ..=MAX_LIST_LEN => Ok(count),
+        _ => Err(InvalidMetadata::Key),
     }
 }
 
@@ -318,12 +318,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn records_round_trip(
             id: u64,
             texts in ("[a-z0-9.:-]{0,20}", "[a-z0-9.:-]{0,20}"),
             tags in proptest::collection::vec("[a-z:]{1,9}", 0..4),
             group: u32,
-            kept in prop_oneof![Just(Kept::Synced), Just(Kept::Async), Just(Kept::Memory)],
+            durability in prop_oneof![Just(Durability::Synced), Just(Durability::Async), Just(Durability::Memory)],
             members in proptest::collection::btree_set(any::<u64>(), 0..6),
             founders in proptest::collection::btree_set(any::<u64>(), 0..6),
         ) {
@@ -336,18 +336,18 @@ mod tests {
             let mut bytes = Vec::new();
             node.encode(&mut bytes);
             prop_assert_eq!(NodeRecord::decode(&mut Reader::new(&bytes)).unwrap(), node);
-            let new = GroupRecord::new(group, kept, members);
+            let new = GroupRecord::new(group, durability, members);
             bytes.clear();
             new.encode_new(&mut bytes);
             prop_assert_eq!(&GroupRecord::decode_new(&mut Reader::new(&bytes)).unwrap(), &new);
-            let group = GroupRecord { founders: founders.clone(), replicas: founders.len(), ..new };
+            let group = GroupRecord { initial_voters: founders.clone(), replicas: founders.len(), ..new };
             bytes.clear();
             group.encode(&mut bytes);
             prop_assert_eq!(GroupRecord::decode(&mut Reader::new(&bytes)).unwrap(), group);
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = NodeRecord::decode(&mut Reader::new(&bytes));
             let _ = GroupRecord::decode(&mut Reader::new(&bytes));
         }

@@ -3,21 +3,21 @@
 //! A name is taken here first; the stream itself begins, changes and ends by entries of its data group. What a crash
 //! leaves between the two is put right at start (`Streams::start`).
 
+mod catalog;
 mod command;
 mod machine;
 mod members;
-mod mend;
-mod names;
+mod repair;
 mod rows;
 pub mod totals;
 mod zones;
 
-pub use command::{Changed, MetaCommand, MetaOutcome};
+pub use catalog::{Moves, StreamCatalog, StreamRecord};
+pub use command::{MetaChange, MetaCommand, MetaOutcome};
 pub use machine::MetaMachine;
 pub use machine::restore::{OperationId, RestoreCommand, Staged};
 pub use members::{FIRST_GROUP, GroupRecord, Members, NodeRecord};
-pub use members::{NodeState, Start};
-pub use mend::mend;
-pub use names::{Moves, Names, Placed};
-pub use rows::Invalid;
+pub use members::{NodeState, StartId};
+pub use repair::repair_catalog;
+pub use rows::InvalidMetadata;
 pub use zones::ZONE_TAG;

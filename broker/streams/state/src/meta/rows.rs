@@ -15,8 +15,8 @@ use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_storage::{GroupId, StorageError};
 
 use super::Staged;
-use super::members::{FIRST_GROUP, GroupRecord, NodeRecord, NodeState, Start};
-use super::names::{Moves, Placed};
+use super::catalog::{Moves, StreamRecord};
+use super::members::{FIRST_GROUP, GroupRecord, NodeRecord, NodeState, StartId};
 use crate::command::StreamId;
 use crate::config::{InvalidConfig, StreamConfig};
 
@@ -25,32 +25,32 @@ const VERSION: u8 = 1;
 const MOVED_VERSION: u8 = 2;
 /// Version 2 added node states, groups' initial voters, and the next group ID. In version 1, all nodes are active and all groups
 /// have their initial members.
-const CHANGING: u8 = 2;
+const MEMBERSHIP_VERSION: u8 = 2;
 
 const STREAM: u8 = 1;
 const NEXT_ID: u8 = 2;
 const NODE: u8 = 3;
 const GROUP: u8 = 4;
-const LEVEL: u8 = 5;
+const ACTIVE_FORMAT: u8 = 5;
 const STAGED: u8 = 6;
 const LAST_RESTORE: u8 = 7;
 
 /// A decoded row.
 #[derive(Debug, PartialEq)]
 pub(super) enum Row {
-    Stream(Placed),
+    Stream(StreamRecord),
     /// The next stream ID and the next group ID.
     Next(u64, u32),
-    Node(NodeRecord, NodeState, Start),
+    Node(NodeRecord, NodeState, StartId),
     Group(GroupRecord),
-    Level(u32),
+    ActiveFormat(u32),
     Staged(Staged),
     LastRestore(u64),
 }
 
 /// Error from decoding a row or command of the metadata group.
 #[derive(Debug, thiserror::Error)]
-pub enum Invalid {
+pub enum InvalidMetadata {
     #[error("unknown version {0}")]
     Version(u8),
     #[error("unknown record type {0}")]
@@ -65,18 +65,18 @@ pub enum Invalid {
     Config(#[from] InvalidConfig),
 }
 
-impl From<Invalid> for StorageError {
-    fn from(invalid: Invalid) -> Self {
+impl From<InvalidMetadata> for StorageError {
+    fn from(invalid: InvalidMetadata) -> Self {
         Self::Damaged {
             file: PathBuf::from("metadata group"),
             offset: 0,
-            what: invalid.to_string(),
+            detail: invalid.to_string(),
         }
     }
 }
 
 /// The group's lowest key.
-pub(super) fn first(group: GroupId) -> Vec<u8> {
+pub(super) fn first_key(group: GroupId) -> Vec<u8> {
     key(group, STREAM)
 }
 
@@ -108,10 +108,10 @@ fn key(group: GroupId, kind: u8) -> Vec<u8> {
     key
 }
 
-pub(super) fn level_row(group: GroupId, level: u32) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn active_format_row(group: GroupId, version: u32) -> (Vec<u8>, Vec<u8>) {
     let mut value = vec![VERSION];
-    value.put_u32(level);
-    (key(group, LEVEL), value)
+    value.put_u32(version);
+    (key(group, ACTIVE_FORMAT), value)
 }
 
 pub(super) fn staged_key(group: GroupId, id: StreamId) -> Vec<u8> {
@@ -131,46 +131,46 @@ pub(super) fn last_restore_row(group: GroupId, number: u64) -> (Vec<u8>, Vec<u8>
 }
 
 pub(super) fn encode_next(stream: u64, group: u32) -> Vec<u8> {
-    let mut value = vec![CHANGING];
+    let mut value = vec![MEMBERSHIP_VERSION];
     value.put_varint(stream);
     value.put_varint(u64::from(group));
     value
 }
 
-pub(super) fn encode(placed: &Placed) -> Vec<u8> {
-    let is_moved = placed.moves != Moves::default();
+pub(super) fn encode(record: &StreamRecord) -> Vec<u8> {
+    let is_moved = record.moves != Moves::default();
     let mut value = vec![if is_moved { MOVED_VERSION } else { VERSION }];
-    value.put_bytes(placed.account.as_bytes());
-    value.put_varint(u64::from(placed.group));
-    value.put_varint(placed.created_ns);
-    placed.config.encode(&mut value);
+    value.put_bytes(record.account.as_bytes());
+    value.put_varint(u64::from(record.group));
+    value.put_varint(record.created_ns);
+    record.config.encode(&mut value);
     if is_moved {
-        encode_moves(&placed.moves, &mut value);
+        encode_moves(&record.moves, &mut value);
     }
     value
 }
 
 fn encode_moves(moves: &Moves, value: &mut Vec<u8>) {
-    value.put_varint(moves.begun);
-    value.put_varint(moves.came_by);
+    value.put_varint(moves.last_move_id);
+    value.put_varint(moves.arrival_move_id);
     value.put_u8(moves.to.is_some().into());
     value.put_varint(u64::from(moves.to.unwrap_or_default()));
 }
 
-fn decode_moves(value: &mut Reader<'_>) -> Result<Moves, Invalid> {
+fn decode_moves(value: &mut Reader<'_>) -> Result<Moves, InvalidMetadata> {
     Ok(Moves {
-        begun: value.varint()?,
-        came_by: value.varint()?,
+        last_move_id: value.varint()?,
+        arrival_move_id: value.varint()?,
         to: {
             let is_set = value.u8()? != 0;
-            let to = u32::try_from(value.varint()?).map_err(|_| Invalid::Key)?;
+            let to = u32::try_from(value.varint()?).map_err(|_| InvalidMetadata::Key)?;
             Some(to).filter(|_| is_set)
         },
     })
 }
 
-pub(super) fn encode_node(node: &NodeRecord, state: NodeState, start: Start) -> Vec<u8> {
-    let mut value = vec![CHANGING];
+pub(super) fn encode_node(node: &NodeRecord, state: NodeState, start: StartId) -> Vec<u8> {
+    let mut value = vec![MEMBERSHIP_VERSION];
     node.encode(&mut value);
     state.encode(&mut value);
     start.encode(&mut value);
@@ -178,19 +178,19 @@ pub(super) fn encode_node(node: &NodeRecord, state: NodeState, start: Start) -> 
 }
 
 pub(super) fn encode_group(group: &GroupRecord) -> Vec<u8> {
-    let mut value = vec![CHANGING];
+    let mut value = vec![MEMBERSHIP_VERSION];
     group.encode(&mut value);
     value
 }
 
 /// Decodes a stream's row, given its ID.
-pub(super) fn decode_placed(id: StreamId, value: &mut Reader<'_>) -> Result<Placed, Invalid> {
+pub(super) fn decode_stream(id: StreamId, value: &mut Reader<'_>) -> Result<StreamRecord, InvalidMetadata> {
     let is_moved = match value.u8()? {
         VERSION => false,
         MOVED_VERSION => true,
-        other => return Err(Invalid::Version(other)),
+        other => return Err(InvalidMetadata::Version(other)),
     };
-    Ok(Placed {
+    Ok(StreamRecord {
         id,
         account: Arc::from(name(value)?),
         group: value.varint()? as u32,
@@ -203,23 +203,26 @@ pub(super) fn decode_placed(id: StreamId, value: &mut Reader<'_>) -> Result<Plac
     })
 }
 
-pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, Invalid> {
-    let (kind, rest) = key.get(4..).and_then(<[u8]>::split_first).ok_or(Invalid::Key)?;
+pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, InvalidMetadata> {
+    let (kind, rest) = key
+        .get(4..)
+        .and_then(<[u8]>::split_first)
+        .ok_or(InvalidMetadata::Key)?;
     let mut value = Reader::new(value);
     if *kind == STREAM {
-        let id: [u8; 8] = rest.try_into().map_err(|_| Invalid::Key)?;
-        return decode_placed(StreamId(u64::from_be_bytes(id)), &mut value).map(Row::Stream);
+        let id: [u8; 8] = rest.try_into().map_err(|_| InvalidMetadata::Key)?;
+        return decode_stream(StreamId(u64::from_be_bytes(id)), &mut value).map(Row::Stream);
     }
     let is_new = match value.u8()? {
         VERSION => false,
-        CHANGING => true,
-        other => return Err(Invalid::Version(other)),
+        MEMBERSHIP_VERSION => true,
+        other => return Err(InvalidMetadata::Version(other)),
     };
     match *kind {
         NEXT_ID => {
             let stream = value.varint()?;
             let group = match is_new {
-                true => u32::try_from(value.varint()?).map_err(|_| Invalid::Key)?,
+                true => u32::try_from(value.varint()?).map_err(|_| InvalidMetadata::Key)?,
                 false => FIRST_GROUP,
             };
             Ok(Row::Next(stream, group))
@@ -227,21 +230,21 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, Invalid> {
         NODE => {
             let node = NodeRecord::decode(&mut value)?;
             Ok(match is_new {
-                true => Row::Node(node, NodeState::decode(&mut value)?, Start::decode(&mut value)?),
-                false => Row::Node(node, NodeState::Active, Start::default()),
+                true => Row::Node(node, NodeState::decode(&mut value)?, StartId::decode(&mut value)?),
+                false => Row::Node(node, NodeState::Active, StartId::default()),
             })
         }
-        LEVEL => Ok(Row::Level(value.u32()?)),
+        ACTIVE_FORMAT => Ok(Row::ActiveFormat(value.u32()?)),
         STAGED => Staged::decode(&mut value).map(Row::Staged),
         LAST_RESTORE => Ok(Row::LastRestore(value.varint()?)),
         GROUP if is_new => GroupRecord::decode(&mut value).map(Row::Group),
         GROUP => GroupRecord::decode_new(&mut value).map(Row::Group),
-        other => Err(Invalid::Kind(other)),
+        other => Err(InvalidMetadata::Kind(other)),
     }
 }
 
-pub(super) fn name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, Invalid> {
-    std::str::from_utf8(reader.bytes()?).map_err(|_| Invalid::Name)
+pub(super) fn name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, InvalidMetadata> {
+    std::str::from_utf8(reader.bytes()?).map_err(|_| InvalidMetadata::Name)
 }
 
 #[cfg(test)]
@@ -252,7 +255,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn rows_round_trip(
             id: u64,
             group: u32,
             created_ns: u64,
@@ -263,17 +266,17 @@ mod tests {
             let (begun, came_by, to) = moves;
             let subjects = subjects.into_iter().map(Box::from).collect();
             let config = StreamConfig { name: "S".into(), subjects, ..StreamConfig::default() };
-            let placed = Placed {
+            let placed = StreamRecord {
                 id: StreamId(id),
                 account: Arc::from(account),
                 group,
                 created_ns,
                 config: Arc::new(config),
-                moves: Moves { begun, to, came_by },
+                moves: Moves { last_move_id: begun, to, arrival_move_id: came_by },
             };
             let key = stream_key(GroupId(0), placed.id);
             let owner = crate::meta::OperationId { node: 1, token: id };
-            let staged = Staged { owner, keeps_id: true, placed: Arc::new(placed.clone()) };
+            let staged = Staged { owner, keeps_id: true, record: Arc::new(placed.clone()) };
             let row = decode(&staged_key(GroupId(0), placed.id), &encode_staged(&staged)).unwrap();
             prop_assert_eq!(row, Row::Staged(staged));
             let last = last_restore_row(GroupId(0), id);
@@ -287,13 +290,13 @@ mod tests {
         fn rows_of_the_first_version_are_read(id: u64, group: u32) {
             let node = NodeRecord { id, name: "n".into(), ..NodeRecord::default() };
             let (mut old, mut bytes) = (vec![VERSION], Vec::new());
-            let start = Start { number: id, word: 7 };
+            let start = StartId { number: id, nonce: 7 };
             node.encode(&mut old);
             let key = node_key(GroupId(0), id);
-            prop_assert_eq!(decode(&key, &old).unwrap(), Row::Node(node.clone(), NodeState::Active, Start::default()));
+            prop_assert_eq!(decode(&key, &old).unwrap(), Row::Node(node.clone(), NodeState::Active, StartId::default()));
             bytes.extend(encode_node(&node, NodeState::Gone, start));
             prop_assert_eq!(decode(&key, &bytes).unwrap(), Row::Node(node, NodeState::Gone, start));
-            let record = GroupRecord::new(group, mainstem_storage::Kept::Memory, [id, 7].into());
+            let record = GroupRecord::new(group, mainstem_storage::Durability::Memory, [id, 7].into());
             old.truncate(1);
             record.encode_new(&mut old);
             let key = group_key(GroupId(0), group);
@@ -305,7 +308,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(key: Vec<u8>, value: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(key: Vec<u8>, value: Vec<u8>) {
             let _ = decode(&key, &value);
         }
     }

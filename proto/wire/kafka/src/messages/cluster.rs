@@ -28,7 +28,7 @@ messages! {
     DescribeTopicPartitionsRequest {
         /// Empty selects all topics.
         topics: Vec<TopicName> [0..],
-        most: i32 [0..],
+        partition_limit: i32 [0..],
         from: Option<Box<Cursor>> [0..],
     }
 
@@ -109,7 +109,7 @@ messages! {
     DescribeLogDirsResponse {
         throttle_ms: i32 [0..],
         error: ErrorCode [3..],
-        folders: Vec<LogDir> [0..],
+        log_dirs: Vec<LogDir> [0..],
     }
 
     LogDir {
@@ -197,8 +197,8 @@ messages! {
     MovingPartition {
         partition: i32 [0..],
         replicas: Vec<i32> [0..],
-        coming: Vec<i32> [0..],
-        going: Vec<i32> [0..],
+        adding_replicas: Vec<i32> [0..],
+        removing_replicas: Vec<i32> [0..],
     }
 
     /// An ACL filter. A code of 1 or a string of `None` matches anything.

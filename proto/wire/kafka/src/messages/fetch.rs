@@ -67,9 +67,9 @@ pub struct FetchedPartition {
 
 /// Encodes a Fetch response as buffers to send in order. It lists no aborted transactions, because their records have been
 /// removed.
-pub fn fetch_answer(version: i16, correlation_id: i32, topics: &[FetchedTopic]) -> Vec<Bytes> {
+pub fn encode_fetch_response(version: i16, correlation_id: i32, topics: &[FetchedTopic]) -> Vec<Bytes> {
     let (mut pieces, mut out) = (Vec::new(), Vec::new());
-    let writer = &mut frame::begin(&mut out, (&Api::FETCH, version), correlation_id);
+    let writer = &mut frame::begin_response(&mut out, (&Api::FETCH, version), correlation_id);
     // No throttling, no error and no fetch session.
     0_i32.write(writer);
     if version >= 7 {
@@ -77,7 +77,7 @@ pub fn fetch_answer(version: i16, correlation_id: i32, topics: &[FetchedTopic]) 
         0_i32.write(writer);
     }
     writer.list(Some(topics), |writer, topic| {
-        writer.text(Some(&topic.name));
+        writer.string(Some(&topic.name));
         writer.list(Some(&topic.partitions), |writer, partition| {
             write_partition(writer, partition, &mut pieces);
         });
@@ -87,8 +87,8 @@ pub fn fetch_answer(version: i16, correlation_id: i32, topics: &[FetchedTopic]) 
     let length = out.len() + pieces.iter().map(Bytes::len).sum::<usize>();
     if let Some(first) = pieces.first_mut() {
         let mut start = BytesMut::from(std::mem::take(first));
-        let more = length - start.len();
-        frame::set_length(&mut start, more);
+        let extra_bytes = length - start.len();
+        frame::set_length(&mut start, extra_bytes);
         *first = start.freeze();
     } else {
         frame::set_length(&mut out, 0);
@@ -110,7 +110,7 @@ fn write_partition(writer: &mut Writer<'_>, partition: &FetchedPartition, pieces
     if writer.version >= 11 {
         (-1_i32).write(writer);
     }
-    writer.bytes_of(Some(partition.records.iter().map(Bytes::len).sum()));
+    writer.bytes_length(Some(partition.records.iter().map(Bytes::len).sum()));
     if !partition.records.is_empty() {
         pieces.push(std::mem::take(writer.out).into());
         pieces.extend(partition.records.iter().cloned());

@@ -1,6 +1,6 @@
 //! Message definitions. Each field lists the versions that have it, and optionally its default in other versions.
 
-mod changes;
+mod alter;
 mod cluster;
 mod consumers;
 mod fetch;
@@ -10,7 +10,7 @@ mod session;
 mod topics;
 mod transactions;
 
-pub use changes::*;
+pub use alter::*;
 pub use cluster::*;
 pub use consumers::*;
 pub use fetch::*;

@@ -30,13 +30,13 @@ impl<'a> ProduceRequest<'a> {
     /// The request is malformed.
     pub fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let transactional_id = match reader.version {
-            3.. => reader.text()?,
+            3.. => reader.string()?,
             _ => None,
         };
         let acks = i16::from_be_bytes(reader.array()?);
         let timeout_ms = i32::from_be_bytes(reader.array()?);
         let topics = reader.list(|reader| {
-            let name = reader.text()?.ok_or(Malformed::Length)?;
+            let name = reader.string()?.ok_or(Malformed::Length)?;
             let partitions = reader.list(|reader| {
                 let partition = i32::from_be_bytes(reader.array()?);
                 let records = reader.bytes()?.unwrap_or_default();

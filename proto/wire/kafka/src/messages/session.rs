@@ -62,18 +62,18 @@ messages! {
 
 impl ApiVersionsResponse {
     /// Writes the response and, in flexible versions, the feature levels as tagged fields.
-    pub fn write_with(&self, writer: &mut Writer<'_>, features: &[(&str, i16)]) {
+    pub fn write_with_features(&self, writer: &mut Writer<'_>, features: &[(&str, i16)]) {
         self.write(writer);
         if !writer.flexible {
             return;
         }
         let mut list = Vec::new();
-        let mut of_list = Writer {
+        let mut list_writer = Writer {
             out: &mut list,
             ..*writer
         };
-        of_list.list(Some(features), |writer, (name, level)| {
-            writer.text(Some(name));
+        list_writer.list(Some(features), |writer, (name, level)| {
+            writer.string(Some(name));
             // The minimum and maximum level are the same.
             level.write(writer);
             level.write(writer);

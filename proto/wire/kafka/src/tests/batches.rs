@@ -11,24 +11,25 @@ use kafka_protocol::records::{
 };
 use proptest::prelude::*;
 
-use crate::batch::COVERED_FROM;
+use crate::batch::CHECKSUMMED_FROM;
 use crate::{
-    Batch, BatchBuilder, Compression, Entry, HEADER_BYTES, InvalidBatch, InvalidRecords, Records, Seen,
+    Batch, BatchBuilder, Compression, HEADER_BYTES, InvalidBatch, InvalidRecords, NextRecord, RecordContents,
+    Records,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Own {
+struct OwnedRecord {
     timestamp_ms: i64,
     key: Option<Vec<u8>>,
     value: Option<Vec<u8>>,
     headers: Vec<(String, Option<Vec<u8>>)>,
 }
 
-fn record() -> impl Strategy<Value = Own> {
+fn record() -> impl Strategy<Value = OwnedRecord> {
     let headers = prop::collection::vec(("[a-c]{0,2}", any::<Option<Vec<u8>>>()), 0..4);
     let times = -1_i64..4_000_000_000_000;
     (times, any::<Option<Vec<u8>>>(), any::<Option<Vec<u8>>>(), headers).prop_map(
-        |(timestamp_ms, key, value, headers)| Own {
+        |(timestamp_ms, key, value, headers)| OwnedRecord {
             timestamp_ms,
             key,
             value,
@@ -37,7 +38,7 @@ fn record() -> impl Strategy<Value = Own> {
     )
 }
 
-fn build(base_offset: i64, records: &[Own]) -> Vec<u8> {
+fn build(base_offset: i64, records: &[OwnedRecord]) -> Vec<u8> {
     let mut builder = BatchBuilder::new(base_offset);
     for (offset, record) in (base_offset..).zip(records) {
         let headers: Vec<_> = record
@@ -45,7 +46,7 @@ fn build(base_offset: i64, records: &[Own]) -> Vec<u8> {
             .iter()
             .map(|(name, value)| (name.as_bytes(), value.as_deref()))
             .collect();
-        let entry = Entry {
+        let entry = RecordContents {
             timestamp_ms: record.timestamp_ms,
             key: record.key.as_deref(),
             value: record.value.as_deref(),
@@ -61,18 +62,18 @@ fn build(base_offset: i64, records: &[Own]) -> Vec<u8> {
 }
 
 /// Decodes all records of a batch.
-fn read(batch: &Batch<'_>) -> Vec<Own> {
+fn read(batch: &Batch<'_>) -> Vec<OwnedRecord> {
     let mut records = Records::new(batch, 1 << 20).unwrap();
     let mut all = Vec::new();
-    while let Some(seen) = records.next().unwrap() {
-        let Seen::Record(record) = seen else {
+    while let Some(next) = records.next().unwrap() {
+        let NextRecord::Record(record) = next else {
             panic!("none is too large")
         };
         let headers = record.headers().map(|header| {
             let name = String::from_utf8(header.name.to_vec()).unwrap();
             (name, header.value.map(<[u8]>::to_vec))
         });
-        all.push(Own {
+        all.push(OwnedRecord {
             timestamp_ms: batch.first_timestamp_ms() + record.timestamp_delta_ms,
             key: record.key.map(<[u8]>::to_vec),
             value: record.value.map(<[u8]>::to_vec),
@@ -83,12 +84,12 @@ fn read(batch: &Batch<'_>) -> Vec<Own> {
 }
 
 /// Returns `batch` with its records replaced by `body` and its compression type set to `kind`.
-fn packed(batch: &[u8], kind: u8, packed: &[u8]) -> Vec<u8> {
-    let mut batch = [&batch[..HEADER_BYTES], packed].concat();
+fn with_body(batch: &[u8], kind: u8, body: &[u8]) -> Vec<u8> {
+    let mut batch = [&batch[..HEADER_BYTES], body].concat();
     let length = batch.len() as i32 - 12;
     batch[8..12].copy_from_slice(&length.to_be_bytes());
     batch[22] = kind;
-    let checksum = crc32c::crc32c(&batch[COVERED_FROM..]);
+    let checksum = crc32c::crc32c(&batch[CHECKSUMMED_FROM..]);
     batch[17..21].copy_from_slice(&checksum.to_be_bytes());
     batch
 }
@@ -144,7 +145,7 @@ proptest! {
         let own = read(&batch);
         prop_assert_eq!(own.len(), values.len());
         for ((own, value), number) in own.into_iter().zip(values).zip(0..) {
-            let expected = Own {
+            let expected = OwnedRecord {
                 timestamp_ms: 1_000_000 + number,
                 key: Some(b"key".to_vec()),
                 value,
@@ -172,7 +173,7 @@ proptest! {
         let zstd = zstd::encode_all(body, 1).unwrap();
         let all = [(1, gzip.finish().unwrap()), (2, snappy), (2, blocks), (3, lz4.finish().unwrap()), (4, zstd)];
         for (kind, body) in all {
-            let batch = packed(&plain, kind, &body);
+            let batch = with_body(&plain, kind, &body);
             let (batch, _) = Batch::read(&batch).unwrap();
             prop_assert_eq!(batch.check(), Ok(()));
             prop_assert_eq!(&read(&batch), &records, "compression {}", kind);
@@ -183,7 +184,7 @@ proptest! {
     fn any_bytes_are_read_without_a_panic(body: Vec<u8>, kind in 0..8_u8, count: i32) {
         let mut start = build(0, &[]);
         start[57..61].copy_from_slice(&count.to_be_bytes());
-        let batch = packed(&start, kind, &body);
+        let batch = with_body(&start, kind, &body);
         let (batch, _) = Batch::read(&batch).unwrap();
         let _ = batch.check();
         if let Ok(mut records) = Records::new(&batch, 100) {
@@ -194,8 +195,8 @@ proptest! {
 }
 
 #[test]
-fn what_is_damaged_is_refused() {
-    let record = Own {
+fn corrupt_batches_are_refused() {
+    let record = OwnedRecord {
         timestamp_ms: 7,
         key: None,
         value: Some(b"value".to_vec()),
@@ -205,7 +206,7 @@ fn what_is_damaged_is_refused() {
     let check = |batch: &[u8]| Batch::read(batch).and_then(|(batch, _)| batch.check());
     assert_eq!(check(&batch), Ok(()));
     assert_eq!(check(&batch[..batch.len() - 1]), Err(InvalidBatch::Short));
-    for at in COVERED_FROM..batch.len() {
+    for at in CHECKSUMMED_FROM..batch.len() {
         let mut damaged = batch.clone();
         damaged[at] ^= 1;
         assert_eq!(check(&damaged), Err(InvalidBatch::Checksum));
@@ -215,13 +216,13 @@ fn what_is_damaged_is_refused() {
     assert_eq!(check(&older), Err(InvalidBatch::Version(1)));
     let mut fewer = batch[..HEADER_BYTES].to_vec();
     fewer[60] = 1;
-    let fewer = packed(&fewer, 0, &batch[HEADER_BYTES..]);
+    let fewer = with_body(&fewer, 0, &batch[HEADER_BYTES..]);
     assert_eq!(check(&fewer), Err(InvalidBatch::Count { count: 1, last: 1 }));
 }
 
 #[test]
-fn a_record_that_is_too_large_is_passed_over() {
-    let record = |len| Own {
+fn oversized_record_is_skipped() {
+    let record = |len| OwnedRecord {
         timestamp_ms: 0,
         key: None,
         value: Some(vec![b'x'; len]),
@@ -231,18 +232,18 @@ fn a_record_that_is_too_large_is_passed_over() {
     let (batch, _) = Batch::read(&batch).unwrap();
     let mut records = Records::new(&batch, 1000).unwrap();
     let mut lengths = Vec::new();
-    while let Some(seen) = records.next().unwrap() {
-        lengths.push(match seen {
-            Seen::Record(record) => record.value.map(<[u8]>::len),
-            Seen::TooLarge => None,
+    while let Some(next) = records.next().unwrap() {
+        lengths.push(match next {
+            NextRecord::Record(record) => record.value.map(<[u8]>::len),
+            NextRecord::TooLarge => None,
         });
     }
     assert_eq!(lengths, [Some(1), None, Some(2)]);
 }
 
 #[test]
-fn a_batch_is_put_in_its_place_without_a_new_checksum() {
-    let record = Own {
+fn assigning_offsets_keeps_the_checksum_valid() {
+    let record = OwnedRecord {
         timestamp_ms: 0,
         key: None,
         value: None,
@@ -250,14 +251,14 @@ fn a_batch_is_put_in_its_place_without_a_new_checksum() {
     };
     let batch = build(0, &[record]);
     let (stored, _) = Batch::read(&batch).unwrap();
-    let placed = [&stored.placed(700, 3)[..], &batch[16..]].concat();
+    let placed = [&stored.prefix_with_offset(700, 3)[..], &batch[16..]].concat();
     let (placed, _) = Batch::read(&placed).unwrap();
     assert_eq!((placed.check(), placed.base_offset()), (Ok(()), 700));
 }
 
 #[test]
 fn every_codec_round_trips_and_detects_truncation_and_excess() {
-    let record = |len| Own {
+    let record = |len| OwnedRecord {
         timestamp_ms: 0,
         key: None,
         value: Some(vec![b'x'; len]),
@@ -268,14 +269,14 @@ fn every_codec_round_trips_and_detects_truncation_and_excess() {
     for kind in 0..5 {
         let pack = |plain: &[u8]| {
             let mut body = Vec::new();
-            Compression::of(kind.into())
+            Compression::from_attributes(kind.into())
                 .unwrap()
-                .pack(plain, None, &mut body)
+                .compress(plain, None, &mut body)
                 .unwrap();
             body
         };
         let validate = |body: &[u8]| -> Result<(), InvalidRecords> {
-            let bytes = packed(&plain, kind, body);
+            let bytes = with_body(&plain, kind, body);
             let (batch, _) = Batch::read(&bytes)?;
             batch.check()?;
             let mut records = Records::new(&batch, 1000)?;
@@ -285,7 +286,7 @@ fn every_codec_round_trips_and_detects_truncation_and_excess() {
         let body = pack(&plain[HEADER_BYTES..]);
         validate(&body).unwrap();
         assert_eq!(
-            read(&Batch::read(&packed(&plain, kind, &body)).unwrap().0),
+            read(&Batch::read(&with_body(&plain, kind, &body)).unwrap().0),
             records
         );
         for cut in 1..20 {

@@ -11,7 +11,7 @@ use crate::messages::{FetchedPartition, FetchedTopic, ProduceRequest};
 use crate::{APIS, Api, ErrorCode, Reader, Request, Value, Writer};
 
 fn compare<O: Value + Sample + PartialEq + std::fmt::Debug, T: Decodable + Encodable>(api: &Api) {
-    for version in api.first..=api.last {
+    for version in api.min_version..=api.max_version {
         let flexible = api.is_flexible(version);
         let what = format!("{} {version}", api.name);
         let mut out = Vec::new();
@@ -103,14 +103,14 @@ compared! {
 }
 
 #[test]
-fn features_stand_behind_versions() {
+fn api_versions_response_carries_features() {
     let mut out = Vec::new();
     let mut writer = Writer {
         out: &mut out,
         version: 3,
         flexible: true,
     };
-    ours::ApiVersionsResponse::default().write_with(&mut writer, &[("a", 2)]);
+    ours::ApiVersionsResponse::default().write_with_features(&mut writer, &[("a", 2)]);
     let read = theirs::ApiVersionsResponse::decode(&mut Bytes::from(out), 3).unwrap();
     let (supported, used) = (&read.supported_features[0], &read.finalized_features[0]);
     assert_eq!((&*supported.name, supported.max_version), ("a", 2));
@@ -129,13 +129,13 @@ fn fetch_request() {
 fn produce_response() {
     // Versions 0 to 2 only ever get an error response, and the other codec no longer supports them.
     let mut api = Api::PRODUCE;
-    api.first = 3;
+    api.min_version = 3;
     compare::<ours::ProduceResponse, theirs::ProduceResponse>(&api);
 }
 
 #[test]
 fn produce_request() {
-    for version in 3..=Api::PRODUCE.last {
+    for version in 3..=Api::PRODUCE.max_version {
         let partition = theirs::produce_request::PartitionProduceData::default()
             .with_index(3)
             .with_records(Some("records".into()));
@@ -184,16 +184,16 @@ fn fetch_response() {
             partition(3, &["three"]),
         ],
     });
-    for version in Api::FETCH.first..=Api::FETCH.last {
+    for version in Api::FETCH.min_version..=Api::FETCH.max_version {
         for count in 0..=topics.len() {
-            let pieces = crate::messages::fetch_answer(version, 99, &topics[..count]);
-            let mut answer = Bytes::from(pieces.concat());
-            assert_eq!(answer.get_i32() as usize, answer.remaining());
+            let pieces = crate::messages::encode_fetch_response(version, 99, &topics[..count]);
+            let mut response = Bytes::from(pieces.concat());
+            assert_eq!(response.get_i32() as usize, response.remaining());
             let header = if Api::FETCH.is_flexible(version) { 1 } else { 0 };
-            let header = theirs::ResponseHeader::decode(&mut answer, header).unwrap();
+            let header = theirs::ResponseHeader::decode(&mut response, header).unwrap();
             assert_eq!(header.correlation_id, 99);
-            let read = theirs::FetchResponse::decode(&mut answer, version).unwrap();
-            assert!(!answer.has_remaining());
+            let read = theirs::FetchResponse::decode(&mut response, version).unwrap();
+            assert!(!response.has_remaining());
             assert_eq!(read.responses.len(), count);
             for (topic, expected) in read.responses.iter().zip(&topics) {
                 assert_eq!(&*topic.topic.0, expected.name);

@@ -1,6 +1,6 @@
 //! Encodes CONNACK and its properties.
 
-use super::{field_with_id, four_bytes, packet, reason_and_reference, two_bytes, with_length};
+use super::{bytes_property, packet, reason_and_reference, u16_property, u32_property, with_length};
 use crate::property::id;
 use crate::{ReasonCode, Version};
 
@@ -47,37 +47,37 @@ pub fn connack(
 /// Writes the properties in mosquitto's order, because its tests compare bytes.
 fn connack_properties(out: &mut Vec<u8>, properties: &ConnAck<'_>) {
     if let Some(seconds) = properties.server_keep_alive_s {
-        two_bytes(out, id::SERVER_KEEP_ALIVE, seconds);
+        u16_property(out, id::SERVER_KEEP_ALIVE, seconds);
     }
     if properties.topic_alias_maximum > 0 {
-        two_bytes(out, id::TOPIC_ALIAS_MAXIMUM, properties.topic_alias_maximum);
+        u16_property(out, id::TOPIC_ALIAS_MAXIMUM, properties.topic_alias_maximum);
     }
     if let Some(client_id) = properties.assigned_client_id {
-        field_with_id(out, id::ASSIGNED_CLIENT_ID, client_id.as_bytes());
+        bytes_property(out, id::ASSIGNED_CLIENT_ID, client_id.as_bytes());
     }
     if let Some(method) = properties.authentication_method {
-        field_with_id(out, id::AUTHENTICATION_METHOD, method.as_bytes());
+        bytes_property(out, id::AUTHENTICATION_METHOD, method.as_bytes());
     }
     if let Some(data) = properties.authentication_data {
-        field_with_id(out, id::AUTHENTICATION_DATA, data);
+        bytes_property(out, id::AUTHENTICATION_DATA, data);
     }
     if let Some(is_available) = properties.retain_available {
         out.extend_from_slice(&[id::RETAIN_AVAILABLE, u8::from(is_available)]);
     }
     if let Some(bytes) = properties.max_packet_bytes {
-        four_bytes(out, id::MAXIMUM_PACKET_SIZE, bytes);
+        u32_property(out, id::MAXIMUM_PACKET_SIZE, bytes);
     }
     if let Some(messages) = properties.receive_maximum {
-        two_bytes(out, id::RECEIVE_MAXIMUM, messages);
+        u16_property(out, id::RECEIVE_MAXIMUM, messages);
     }
     if let Some(qos) = properties.maximum_qos {
         out.extend_from_slice(&[id::MAXIMUM_QOS, qos]);
     }
     if let Some(seconds) = properties.session_expiry_s {
-        four_bytes(out, id::SESSION_EXPIRY, seconds);
+        u32_property(out, id::SESSION_EXPIRY, seconds);
     }
     if let Some(information) = properties.response_information {
-        field_with_id(out, id::RESPONSE_INFORMATION, information.as_bytes());
+        bytes_property(out, id::RESPONSE_INFORMATION, information.as_bytes());
     }
     reason_and_reference(out, properties.reason, properties.server_reference);
 }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connack_properties_stand_in_the_order_of_mosquitto() {
+    fn connack_properties_follow_mosquitto_order() {
         let properties = ConnAck {
             topic_alias_maximum: 10,
             receive_maximum: Some(20),

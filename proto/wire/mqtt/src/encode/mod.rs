@@ -84,10 +84,10 @@ fn publish_body_len(
 pub fn property(out: &mut Vec<u8>, property: &Property<'_>) {
     match *property {
         Property::PayloadIsText(is_text) => out.extend_from_slice(&[id::PAYLOAD_FORMAT, u8::from(is_text)]),
-        Property::ExpiryS(seconds) => four_bytes(out, id::MESSAGE_EXPIRY, seconds),
-        Property::ContentType(name) => field_with_id(out, id::CONTENT_TYPE, name.as_bytes()),
-        Property::ResponseTopic(topic) => field_with_id(out, id::RESPONSE_TOPIC, topic.as_bytes()),
-        Property::CorrelationData(data) => field_with_id(out, id::CORRELATION_DATA, data),
+        Property::ExpiryS(seconds) => u32_property(out, id::MESSAGE_EXPIRY, seconds),
+        Property::ContentType(name) => bytes_property(out, id::CONTENT_TYPE, name.as_bytes()),
+        Property::ResponseTopic(topic) => bytes_property(out, id::RESPONSE_TOPIC, topic.as_bytes()),
+        Property::CorrelationData(data) => bytes_property(out, id::CORRELATION_DATA, data),
         Property::User(key, value) => {
             if key.len().max(value.len()) <= MAX_FIELD_BYTES {
                 out.push(id::USER);
@@ -106,7 +106,7 @@ pub fn subscription_id(out: &mut Vec<u8>, id: u32) {
 
 /// Encodes a Topic Alias property; `alias` must not be 0.
 pub fn topic_alias(out: &mut Vec<u8>, alias: u16) {
-    two_bytes(out, id::TOPIC_ALIAS, alias);
+    u16_property(out, id::TOPIC_ALIAS, alias);
 }
 
 /// `code` is omitted for 3.x, as in PUBREC, PUBREL and PUBCOMP.
@@ -183,9 +183,9 @@ pub fn auth(out: &mut Vec<u8>, code: ReasonCode, method: &str, data: &[u8]) {
     packet(out, 0xf0, |out| {
         out.push(code as u8);
         with_length(out, |out| {
-            field_with_id(out, id::AUTHENTICATION_METHOD, method.as_bytes());
+            bytes_property(out, id::AUTHENTICATION_METHOD, method.as_bytes());
             if !data.is_empty() {
-                field_with_id(out, id::AUTHENTICATION_DATA, data);
+                bytes_property(out, id::AUTHENTICATION_DATA, data);
             }
         });
     });
@@ -193,10 +193,10 @@ pub fn auth(out: &mut Vec<u8>, code: ReasonCode, method: &str, data: &[u8]) {
 
 fn reason_and_reference(out: &mut Vec<u8>, reason: &str, server_reference: Option<&str>) {
     if !reason.is_empty() {
-        field_with_id(out, id::REASON, reason.as_bytes());
+        bytes_property(out, id::REASON, reason.as_bytes());
     }
     if let Some(reference) = server_reference {
-        field_with_id(out, id::SERVER_REFERENCE, reference.as_bytes());
+        bytes_property(out, id::SERVER_REFERENCE, reference.as_bytes());
     }
 }
 
@@ -216,18 +216,18 @@ fn with_length(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     out[start..].rotate_right(length_len);
 }
 
-fn two_bytes(out: &mut Vec<u8>, id: u8, value: u16) {
+fn u16_property(out: &mut Vec<u8>, id: u8, value: u16) {
     out.push(id);
     out.extend_from_slice(&value.to_be_bytes());
 }
 
-fn four_bytes(out: &mut Vec<u8>, id: u8, value: u32) {
+fn u32_property(out: &mut Vec<u8>, id: u8, value: u32) {
     out.push(id);
     out.extend_from_slice(&value.to_be_bytes());
 }
 
 /// Encodes a string or binary property, or nothing if it exceeds [`MAX_FIELD_BYTES`].
-fn field_with_id(out: &mut Vec<u8>, id: u8, bytes: &[u8]) {
+fn bytes_property(out: &mut Vec<u8>, id: u8, bytes: &[u8]) {
     if bytes.len() <= MAX_FIELD_BYTES {
         out.push(id);
         field(out, bytes);
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_packet_id_is_where_it_is_said_to_be() {
+    fn publish_head_returns_the_packet_id_offset() {
         let mut out = b"before".to_vec();
         let head = Head {
             dup: false,
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn shortest_answers() {
+    fn responses_use_the_shortest_encoding() {
         use ReasonCode as Code;
         for (out, expected) in [
             (
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_subscriptions() {
+    fn suback_and_unsuback_in_each_version() {
         let codes = [ReasonCode::GRANTED_QOS_1, ReasonCode::NOT_AUTHORIZED];
         for version in [Version::V3_1, Version::V3_1_1] {
             assert_eq!(
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_of_two_bytes_come_first() {
+    fn two_byte_remaining_length_precedes_the_body() {
         let codes = [ReasonCode::SUCCESS; 200];
         let out = written(|out| suback(out, Version::V3_1_1, 7, &codes));
         assert_eq!(out[..5], [0x90, 0xca, 0x01, 0x00, 0x07]);
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_no_packet_can_carry_are_left_out() {
+    fn oversized_properties_are_omitted() {
         let long = "x".repeat(MAX_FIELD_BYTES + 1);
         assert!(written(|out| property(out, &Property::User("a", &long))).is_empty());
         assert!(written(|out| property(out, &Property::ContentType(&long))).is_empty());

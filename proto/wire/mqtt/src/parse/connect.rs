@@ -1,6 +1,6 @@
 //! Parses CONNECT, which fixes the protocol version of all later packets.
 
-use crate::property::{Allowed, Field, id, properties};
+use crate::property::{AllowedProperties, Field, id, properties};
 use crate::read::Reader;
 use crate::{Connect, Properties, ProtocolError, QoS, ReasonCode, Version, Will, topic};
 
@@ -90,11 +90,11 @@ fn with_version(
         connect.will = Some(will(flags, &mut reader, version)?);
     }
     // In 3.1 the user name and password may be missing although their flags are set: the packet length decides.
-    let is_there = |reader: &Reader<'_>| version != Version::V3_1 || !reader.is_empty();
-    if flags & USERNAME != 0 && is_there(&reader) {
+    let is_present = |reader: &Reader<'_>| version != Version::V3_1 || !reader.is_empty();
+    if flags & USERNAME != 0 && is_present(&reader) {
         connect.username = Some(reader.text()?);
     }
-    if flags & PASSWORD != 0 && is_there(&reader) {
+    if flags & PASSWORD != 0 && is_present(&reader) {
         connect.password = Some(reader.binary()?);
     }
     reader.end()?;
@@ -122,7 +122,7 @@ fn connection_properties<'a>(
     reader: &mut Reader<'a>,
     connect: &mut Connect<'a>,
 ) -> Result<(), ProtocolError> {
-    const ALLOWED: Allowed = Allowed::new(&[
+    const ALLOWED: AllowedProperties = AllowedProperties::new(&[
         id::SESSION_EXPIRY,
         id::AUTHENTICATION_METHOD,
         id::AUTHENTICATION_DATA,
@@ -158,7 +158,7 @@ fn connection_properties<'a>(
 }
 
 fn will<'a>(flags: u8, reader: &mut Reader<'a>, version: Version) -> Result<Will<'a>, ProtocolError> {
-    const ALLOWED: Allowed = Allowed::new(&[
+    const ALLOWED: AllowedProperties = AllowedProperties::new(&[
         id::PAYLOAD_FORMAT,
         id::MESSAGE_EXPIRY,
         id::CONTENT_TYPE,

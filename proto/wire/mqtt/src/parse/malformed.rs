@@ -168,7 +168,7 @@ fn connect() {
 }
 
 #[test]
-fn connect_errors_know_the_version() {
+fn connect_errors_carry_the_version() {
     let broken = |hex| parse(&bytes(hex), None, 1000).unwrap_err();
     let error = broken("10 0C 0004 4D515454 04 00 000A 0000");
     assert_eq!((error.version, error.connack_v3()), (Some(V3_1_1), Some(2)));

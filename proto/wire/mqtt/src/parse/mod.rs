@@ -6,7 +6,7 @@ mod malformed;
 mod publish;
 mod subscribe;
 
-use crate::property::{Allowed, Field, id, ignore, properties};
+use crate::property::{AllowedProperties, Field, id, ignore, properties};
 use crate::read::{Reader, var_int};
 use crate::{Ack, Auth, Disconnect, Packet, ProtocolError, ReasonCode, Version};
 
@@ -53,7 +53,7 @@ pub fn parse(
     let Some((&first, rest)) = data.split_first() else {
         return Ok(Parsed::Incomplete { total: 0 });
     };
-    check_first(first, version)?;
+    check_first_byte(first, version)?;
     let Some((body_len, length_len)) = var_int(rest)? else {
         return Ok(Parsed::Incomplete { total: 0 });
     };
@@ -72,7 +72,7 @@ pub fn parse(
         Some(version) if first >> 4 == kind::PUBLISH => {
             Packet::Publish(publish::publish(first, body, version)?)
         }
-        Some(version) => any_other(first, body, version)?,
+        Some(version) => parse_non_publish(first, body, version)?,
         None => Packet::Connect(connect::connect(first, body)?),
     };
     Ok(Parsed::Packet(packet, total))
@@ -80,14 +80,14 @@ pub fn parse(
 
 /// Checks that the packet type is allowed at this point and that its flags are valid.
 #[inline]
-fn check_first(first: u8, version: Option<Version>) -> Result<(), ProtocolError> {
+fn check_first_byte(first: u8, version: Option<Version>) -> Result<(), ProtocolError> {
     if version.is_some() && first >> 4 == kind::PUBLISH {
         return publish::check_flags(first);
     }
-    check_other_first(first, version)
+    check_non_publish_first_byte(first, version)
 }
 
-fn check_other_first(first: u8, version: Option<Version>) -> Result<(), ProtocolError> {
+fn check_non_publish_first_byte(first: u8, version: Option<Version>) -> Result<(), ProtocolError> {
     let flags = match (first >> 4, version) {
         // The valid flags depend on the version, which comes later in the packet.
         (kind::CONNECT, None) => return Ok(()),
@@ -106,13 +106,13 @@ fn check_other_first(first: u8, version: Option<Version>) -> Result<(), Protocol
 }
 
 #[inline(never)]
-fn any_other(first: u8, body: &[u8], version: Version) -> Result<Packet<'_>, ProtocolError> {
+fn parse_non_publish(first: u8, body: &[u8], version: Version) -> Result<Packet<'_>, ProtocolError> {
     let reader = Reader::new(body);
     Ok(match first >> 4 {
-        kind::PUBACK => Packet::PubAck(ack(reader, version, RECEIVED)?),
-        kind::PUBREC => Packet::PubRec(ack(reader, version, RECEIVED)?),
-        kind::PUBREL => Packet::PubRel(ack(reader, version, RELEASED)?),
-        kind::PUBCOMP => Packet::PubComp(ack(reader, version, RELEASED)?),
+        kind::PUBACK => Packet::PubAck(ack(reader, version, PUBACK_PUBREC_CODES)?),
+        kind::PUBREC => Packet::PubRec(ack(reader, version, PUBACK_PUBREC_CODES)?),
+        kind::PUBREL => Packet::PubRel(ack(reader, version, PUBREL_PUBCOMP_CODES)?),
+        kind::PUBCOMP => Packet::PubComp(ack(reader, version, PUBREL_PUBCOMP_CODES)?),
         kind::SUBSCRIBE => Packet::Subscribe(subscribe::subscribe(reader, version)?),
         kind::UNSUBSCRIBE => Packet::Unsubscribe(subscribe::unsubscribe(reader, version)?),
         kind::DISCONNECT => Packet::Disconnect(disconnect(reader, version)?),
@@ -123,7 +123,7 @@ fn any_other(first: u8, body: &[u8], version: Version) -> Result<Packet<'_>, Pro
 }
 
 /// Reason codes valid in PUBACK and PUBREC.
-const RECEIVED: &[ReasonCode] = &[
+const PUBACK_PUBREC_CODES: &[ReasonCode] = &[
     ReasonCode::SUCCESS,
     ReasonCode::NO_MATCHING_SUBSCRIBERS,
     ReasonCode::UNSPECIFIED_ERROR,
@@ -136,9 +136,9 @@ const RECEIVED: &[ReasonCode] = &[
 ];
 
 /// Reason codes valid in PUBREL and PUBCOMP.
-const RELEASED: &[ReasonCode] = &[ReasonCode::SUCCESS, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND];
+const PUBREL_PUBCOMP_CODES: &[ReasonCode] = &[ReasonCode::SUCCESS, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND];
 
-const REASONED: Allowed = Allowed::new(&[id::REASON]);
+const ACK_PROPERTIES: AllowedProperties = AllowedProperties::new(&[id::REASON]);
 
 fn ack(mut reader: Reader<'_>, version: Version, codes: &[ReasonCode]) -> Result<Ack, ProtocolError> {
     let id = reader.packet_id()?;
@@ -151,7 +151,7 @@ fn ack(mut reader: Reader<'_>, version: Version, codes: &[ReasonCode]) -> Result
             ));
         }
         if !reader.is_empty() {
-            properties(&mut reader, REASONED, ignore)?;
+            properties(&mut reader, ACK_PROPERTIES, ignore)?;
         }
     }
     reader.end()?;
@@ -163,7 +163,8 @@ fn reason_code(value: u8) -> Result<ReasonCode, ProtocolError> {
 }
 
 fn disconnect(mut reader: Reader<'_>, version: Version) -> Result<Disconnect<'_>, ProtocolError> {
-    const ALLOWED: Allowed = Allowed::new(&[id::SESSION_EXPIRY, id::SERVER_REFERENCE, id::REASON]);
+    const ALLOWED: AllowedProperties =
+        AllowedProperties::new(&[id::SESSION_EXPIRY, id::SERVER_REFERENCE, id::REASON]);
 
     let mut disconnect = Disconnect {
         code: ReasonCode::NORMAL_DISCONNECTION,
@@ -189,7 +190,8 @@ fn disconnect(mut reader: Reader<'_>, version: Version) -> Result<Disconnect<'_>
 }
 
 fn auth(mut reader: Reader<'_>) -> Result<Auth<'_>, ProtocolError> {
-    const ALLOWED: Allowed = Allowed::new(&[id::AUTHENTICATION_METHOD, id::AUTHENTICATION_DATA, id::REASON]);
+    const ALLOWED: AllowedProperties =
+        AllowedProperties::new(&[id::AUTHENTICATION_METHOD, id::AUTHENTICATION_DATA, id::REASON]);
 
     let no_method = ProtocolError::protocol("AUTH without an authentication method");
     if reader.is_empty() {
@@ -228,7 +230,7 @@ mod tests {
     use super::*;
     use crate::{Filter, Publish, QoS, RetainHandling};
 
-    fn only(wire: &[u8], version: Option<Version>) -> Packet<'_> {
+    fn single_packet(wire: &[u8], version: Option<Version>) -> Packet<'_> {
         match parse(wire, version, 1000) {
             Ok(Parsed::Packet(packet, len)) if len == wire.len() => packet,
             other => panic!("{wire:x?} is {other:?}"),
@@ -236,9 +238,11 @@ mod tests {
     }
 
     #[test]
-    fn habits_of_3_1() {
+    fn tolerates_3_1_quirks() {
         // 3.1 tolerates fixed header flags, the reserved flag, and a user name flag without a user name.
-        let Packet::Connect(connect) = only(b"\x14\x0f\x00\x06MQIsdp\x03\x83\x00\x0a\x00\x01p", None) else {
+        let Packet::Connect(connect) =
+            single_packet(b"\x14\x0f\x00\x06MQIsdp\x03\x83\x00\x0a\x00\x01p", None)
+        else {
             panic!()
         };
         assert_eq!(
@@ -246,13 +250,14 @@ mod tests {
             (Version::V3_1, "p", None)
         );
         // A retransmitted PUBREL, with the DUP flag.
-        let pubrel = only(b"\x6a\x02\x00\x01", Some(Version::V3_1));
+        let pubrel = single_packet(b"\x6a\x02\x00\x01", Some(Version::V3_1));
         assert!(matches!(pubrel, Packet::PubRel(Ack { id: 1, .. })));
     }
 
     #[test]
-    fn bridges_of_mosquitto() {
-        let Packet::Connect(connect) = only(b"\x10\x0d\x00\x04MQTT\x84\x02\x00\x0a\x00\x01p", None) else {
+    fn recognizes_the_mosquitto_bridge_flag() {
+        let Packet::Connect(connect) = single_packet(b"\x10\x0d\x00\x04MQTT\x84\x02\x00\x0a\x00\x01p", None)
+        else {
             panic!()
         };
         assert!(connect.is_bridge);
@@ -260,8 +265,10 @@ mod tests {
     }
 
     #[test]
-    fn a_message_by_its_alias() {
-        let Packet::Publish(message) = only(b"\x31\x08\x00\x00\x03\x23\x00\x07ab", Some(Version::V5)) else {
+    fn publish_with_topic_alias_and_empty_topic() {
+        let Packet::Publish(message) =
+            single_packet(b"\x31\x08\x00\x00\x03\x23\x00\x07ab", Some(Version::V5))
+        else {
             panic!()
         };
         let Publish {
@@ -280,7 +287,7 @@ mod tests {
 
     #[test]
     fn subscription_options() {
-        let subscribe = only(
+        let subscribe = single_packet(
             b"\x82\x0b\x00\x01\x00\x00\x01a\x2d\x00\x01b\x02",
             Some(Version::V5),
         );
@@ -314,7 +321,7 @@ mod tests {
     ];
 
     /// Generates valid packets with up to three bytes changed.
-    fn nearly_packets() -> impl Strategy<Value = Vec<u8>> {
+    fn mutated_packets() -> impl Strategy<Value = Vec<u8>> {
         let changes = proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4);
         (prop::sample::select(&SAMPLES[..]), changes).prop_map(|(sample, changes)| {
             let mut wire = sample.to_vec();
@@ -328,7 +335,7 @@ mod tests {
     proptest! {
         #[test]
         fn never_panics_and_agrees_on_prefixes(
-            wire in prop_oneof![nearly_packets(), proptest::collection::vec(any::<u8>(), 0..100)],
+            wire in prop_oneof![mutated_packets(), proptest::collection::vec(any::<u8>(), 0..100)],
             version in prop::sample::select(&[None, Some(Version::V3_1), Some(Version::V3_1_1), Some(Version::V5)][..]),
         ) {
             let whole = parse(&wire, version, 80);

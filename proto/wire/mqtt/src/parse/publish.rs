@@ -1,6 +1,6 @@
 //! Parses PUBLISH; this is the hot path.
 
-use crate::property::{Allowed, Field, id, properties};
+use crate::property::{AllowedProperties, Field, id, properties};
 use crate::read::Reader;
 use crate::{Properties, ProtocolError, Publish, QoS, ReasonCode, Version, topic};
 
@@ -53,12 +53,12 @@ fn message_properties<'a>(reader: &mut Reader<'a>) -> Result<(Properties<'a>, u1
         reader.u8()?;
         return Ok((Properties::default(), 0));
     }
-    some_properties(reader)
+    non_empty_properties(reader)
 }
 
 #[inline(never)]
-fn some_properties<'a>(reader: &mut Reader<'a>) -> Result<(Properties<'a>, u16), ProtocolError> {
-    const ALLOWED: Allowed = Allowed::new(&[
+fn non_empty_properties<'a>(reader: &mut Reader<'a>) -> Result<(Properties<'a>, u16), ProtocolError> {
+    const ALLOWED: AllowedProperties = AllowedProperties::new(&[
         id::PAYLOAD_FORMAT,
         id::MESSAGE_EXPIRY,
         id::CONTENT_TYPE,

@@ -1,6 +1,6 @@
 //! Parses SUBSCRIBE and UNSUBSCRIBE.
 
-use crate::property::{Allowed, Field, id, ignore, properties};
+use crate::property::{AllowedProperties, Field, id, ignore, properties};
 use crate::read::Reader;
 use crate::topic::check_filter;
 use crate::{
@@ -16,7 +16,7 @@ fn packet_id(reader: &mut Reader<'_>) -> Result<u16, ProtocolError> {
 }
 
 pub(super) fn subscribe(mut reader: Reader<'_>, version: Version) -> Result<Subscribe<'_>, ProtocolError> {
-    const ALLOWED: Allowed = Allowed::new(&[id::SUBSCRIPTION_ID]);
+    const ALLOWED: AllowedProperties = AllowedProperties::new(&[id::SUBSCRIPTION_ID]);
 
     let id = packet_id(&mut reader)?;
     let mut subscription_id = 0;
@@ -56,7 +56,7 @@ pub(super) fn unsubscribe(
     mut reader: Reader<'_>,
     version: Version,
 ) -> Result<Unsubscribe<'_>, ProtocolError> {
-    const ALLOWED: Allowed = Allowed::new(&[]);
+    const ALLOWED: AllowedProperties = AllowedProperties::new(&[]);
 
     let id = packet_id(&mut reader)?;
     let user = match version {

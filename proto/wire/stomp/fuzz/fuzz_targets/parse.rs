@@ -8,7 +8,7 @@
 use libfuzzer_sys::fuzz_target;
 use wire_stomp::{Command, Frame, Limits, Parsed, Parser, Version, encode};
 
-const LARGE: Limits = Limits {
+const PAYLOAD_BYTES: Limits = Limits {
     max_frame_bytes: 1 << 20,
     max_line_bytes: 1 << 10,
     max_headers: 100,
@@ -28,25 +28,25 @@ fuzz_target!(|data: &[u8]| {
         0 => None,
         version => Some(Version::ALL[usize::from(version) - 1]),
     };
-    let limits = if switches & 4 == 0 { LARGE } else { SMALL };
-    let whole = conversation(wire, version, limits, wire.len().max(1));
-    assert_eq!(conversation(wire, version, limits, usize::from(*step) + 1), whole);
+    let limits = if switches & 4 == 0 { PAYLOAD_BYTES } else { SMALL };
+    let whole = parse_all(wire, version, limits, wire.len().max(1));
+    assert_eq!(parse_all(wire, version, limits, usize::from(*step) + 1), whole);
 });
 
 /// Feeds `wire` to a parser `step` bytes at a time, and returns each frame and any final error as text.
-fn conversation(wire: &[u8], version: Option<Version>, limits: Limits, step: usize) -> Vec<String> {
+fn parse_all(wire: &[u8], version: Option<Version>, limits: Limits, step: usize) -> Vec<String> {
     let mut parser = Parser::new(limits);
     let mut agreed = version;
     if let Some(version) = version {
         parser.connected(version, limits);
     }
-    let mut said = Vec::new();
+    let mut parsed = Vec::new();
     let (mut start, mut end) = (0, 0);
     loop {
         match parser.parse(&wire[start..end]) {
             Ok(Parsed::Frame(frame, len)) => {
                 assert!(0 < len && len <= limits.max_frame_bytes.min(end - start));
-                said.push(format!("{frame:?}"));
+                parsed.push(format!("{frame:?}"));
                 if matches!(frame.command, Command::Connect | Command::Stomp) {
                     let version = frame.version().unwrap_or(Version::V1_2);
                     parser.connected(version, limits);
@@ -60,13 +60,13 @@ fn conversation(wire: &[u8], version: Option<Version>, limits: Limits, step: usi
             Ok(Parsed::Incomplete { total }) => {
                 assert!(total > end - start, "no need for a byte more");
                 if end == wire.len() {
-                    return said;
+                    return parsed;
                 }
                 end = wire.len().min(end + step);
             }
             Err(error) => {
-                said.push(error.to_string());
-                return said;
+                parsed.push(error.to_string());
+                return parsed;
             }
         }
     }

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::escape::is_escaped_well;
+use crate::escape::has_valid_escapes;
 use crate::frame::Headers;
 use crate::{Command, Frame, ProtocolError, Version};
 
@@ -32,22 +32,22 @@ pub enum Parsed<'a> {
 pub struct Parser {
     version: Option<Version>,
     limits: Limits,
-    begun: Begun,
+    partial: PartialFrame,
 }
 
 /// Progress in parsing an incomplete frame.
 #[derive(Debug)]
-struct Begun {
+struct PartialFrame {
     /// Number of bytes already scanned for a terminator; scanning resumes here.
-    seen: usize,
+    scanned: usize,
     /// Start of the current line.
-    line: usize,
+    line_start: usize,
     command: Command,
     /// 0 while the command is being read.
     headers_start: usize,
     headers_end: usize,
     /// Number of headers read so far.
-    headers: usize,
+    header_count: usize,
     content_length: Option<usize>,
     /// 0 while the headers are being read.
     body_start: usize,
@@ -62,7 +62,7 @@ impl Parser {
         Self {
             version: None,
             limits,
-            begun: Begun::NOTHING,
+            partial: PartialFrame::EMPTY,
         }
     }
 
@@ -80,7 +80,7 @@ impl Parser {
     /// # Errors
     /// Fails as soon as no continuation of `data` could be valid. The parser cannot be used afterwards.
     pub fn parse<'a>(&mut self, data: &'a [u8]) -> Result<Parsed<'a>, ProtocolError> {
-        if self.begun.seen == 0 {
+        if self.partial.scanned == 0 {
             match blank_len(data) {
                 0 if matches!(data, b"" | b"\r") => {
                     return Ok(Parsed::Incomplete {
@@ -93,76 +93,77 @@ impl Parser {
         }
         let max_bytes = self.limits.max_frame_bytes;
         // Ignore bytes beyond the size limit, so that the error does not depend on how the input was split.
-        let total = self.total(&data[..data.len().min(max_bytes)])?;
+        let total = self.frame_len(&data[..data.len().min(max_bytes)])?;
         if total > max_bytes {
             return Err(ProtocolError::FrameTooLong { max_bytes });
         }
-        let Some(whole) = data.get(..total) else {
+        let Some(frame_bytes) = data.get(..total) else {
             return Ok(Parsed::Incomplete { total });
         };
-        let frame = std::mem::replace(&mut self.begun, Begun::NOTHING).frame(whole, self.version)?;
+        let frame =
+            std::mem::replace(&mut self.partial, PartialFrame::EMPTY).frame(frame_bytes, self.version)?;
         Ok(Parsed::Frame(frame, total))
     }
 
     /// Returns the size of the first frame in `data`, or a value above `data.len()` while that is unknown.
-    fn total(&mut self, data: &[u8]) -> Result<usize, ProtocolError> {
-        while self.begun.body_start == 0 {
-            let from = self.begun.seen;
+    fn frame_len(&mut self, data: &[u8]) -> Result<usize, ProtocolError> {
+        while self.partial.body_start == 0 {
+            let from = self.partial.scanned;
             let end = memchr::memchr2(b'\n', 0, &data[from..]).map(|at| from + at);
-            let line = &data[self.begun.line..end.unwrap_or(data.len())];
+            let line = &data[self.partial.line_start..end.unwrap_or(data.len())];
             self.check_len(line)?;
             let Some(end) = end else {
-                self.begun.seen = data.len();
+                self.partial.scanned = data.len();
                 return Ok(data.len() + 1);
             };
             if data[end] == 0 {
-                if self.begun.headers_start == 0 {
+                if self.partial.headers_start == 0 {
                     self.command(line)?;
                 }
                 return Err(ProtocolError::NoEmptyLine);
             }
-            self.line(line.strip_suffix(b"\r").unwrap_or(line), end + 1)?;
+            self.process_line(line.strip_suffix(b"\r").unwrap_or(line), end + 1)?;
         }
-        let begun = &mut self.begun;
-        if let Some(len) = begun.content_length {
-            return Ok(begun.body_start.saturating_add(len).saturating_add(1));
+        let partial = &mut self.partial;
+        if let Some(len) = partial.content_length {
+            return Ok(partial.body_start.saturating_add(len).saturating_add(1));
         }
-        let end = memchr::memchr(0, &data[begun.seen..]).map(|at| begun.seen + at);
-        begun.seen = end.unwrap_or(data.len());
-        Ok(begun.seen + 1)
+        let end = memchr::memchr(0, &data[partial.scanned..]).map(|at| partial.scanned + at);
+        partial.scanned = end.unwrap_or(data.len());
+        Ok(partial.scanned + 1)
     }
 
     fn check_len(&self, line: &[u8]) -> Result<(), ProtocolError> {
-        if self.begun.headers_start == 0 && line.len() > MAX_COMMAND_BYTES {
+        if self.partial.headers_start == 0 && line.len() > MAX_COMMAND_BYTES {
             return Err(unknown_command(&line[..MAX_COMMAND_BYTES]));
         }
         let max_bytes = self.limits.max_line_bytes;
         if line.len() > max_bytes {
-            let number = self.begun.headers + 1;
+            let number = self.partial.header_count + 1;
             return Err(ProtocolError::LineTooLong { number, max_bytes });
         }
         Ok(())
     }
 
     /// Processes a complete line; `next` is the start of the following line.
-    fn line(&mut self, line: &[u8], next: usize) -> Result<(), ProtocolError> {
-        if self.begun.headers_start == 0 {
-            self.begun.command = self.command(line)?;
-            self.begun.headers_start = next;
+    fn process_line(&mut self, line: &[u8], next: usize) -> Result<(), ProtocolError> {
+        if self.partial.headers_start == 0 {
+            self.partial.command = self.command(line)?;
+            self.partial.headers_start = next;
         } else if line.is_empty() {
-            self.begun.headers_end = self.begun.line;
-            self.begun.body_start = next;
+            self.partial.headers_end = self.partial.line_start;
+            self.partial.body_start = next;
         } else {
             self.header(line)?;
         }
-        self.begun.line = next;
-        self.begun.seen = next;
+        self.partial.line_start = next;
+        self.partial.scanned = next;
         Ok(())
     }
 
     fn command(&self, name: &[u8]) -> Result<Command, ProtocolError> {
         let command = Command::from_name(name).ok_or_else(|| unknown_command(name))?;
-        match (command.opens(), self.version) {
+        match (command.is_connect(), self.version) {
             (false, None) => Err(ProtocolError::NotConnected(command)),
             (true, Some(_)) => Err(ProtocolError::Connected(command)),
             _ => Ok(command),
@@ -171,11 +172,11 @@ impl Parser {
 
     fn header(&mut self, line: &[u8]) -> Result<(), ProtocolError> {
         let max = self.limits.max_headers;
-        if self.begun.headers == max {
+        if self.partial.header_count == max {
             return Err(ProtocolError::TooManyHeaders { max });
         }
-        self.begun.headers += 1;
-        let number = self.begun.headers;
+        self.partial.header_count += 1;
+        let number = self.partial.header_count;
         let broken = |what| Err(ProtocolError::Header { number, what });
         let Some(colon) = memchr::memchr(b':', line) else {
             return broken("has no colon");
@@ -184,14 +185,14 @@ impl Parser {
             return broken("has no name");
         }
         // Without an early exit, the compiler can vectorize this loop.
-        let is_odd = line.iter().fold(false, |is_odd, byte| {
-            is_odd | !byte.is_ascii() | matches!(byte, b'\\' | b'\r')
+        let needs_validation = line.iter().fold(false, |needs_validation, byte| {
+            needs_validation | !byte.is_ascii() | matches!(byte, b'\\' | b'\r')
         });
-        if is_odd {
+        if needs_validation {
             self.check_text(line).or_else(broken)?;
         }
-        if &line[..colon] == b"content-length" && self.begun.content_length.is_none() {
-            self.begun.content_length = Some(content_length(&line[colon + 1..])?);
+        if &line[..colon] == b"content-length" && self.partial.content_length.is_none() {
+            self.partial.content_length = Some(content_length(&line[colon + 1..])?);
         }
         Ok(())
     }
@@ -206,7 +207,7 @@ impl Parser {
             Some(Version::V1_2) if memchr::memchr(b'\r', line).is_some() => {
                 Err("has a carriage return that is not escaped as \\r")
             }
-            Some(version @ (Version::V1_1 | Version::V1_2)) if !is_escaped_well(line, version) => {
+            Some(version @ (Version::V1_1 | Version::V1_2)) if !has_valid_escapes(line, version) => {
                 Err("has an escape sequence that is invalid in this STOMP version")
             }
             _ => Ok(()),
@@ -214,14 +215,14 @@ impl Parser {
     }
 }
 
-impl Begun {
-    const NOTHING: Self = Self {
-        seen: 0,
-        line: 0,
+impl PartialFrame {
+    const EMPTY: Self = Self {
+        scanned: 0,
+        line_start: 0,
         command: Command::Connect,
         headers_start: 0,
         headers_end: 0,
-        headers: 0,
+        header_count: 0,
         content_length: None,
         body_start: 0,
     };
@@ -235,10 +236,11 @@ impl Begun {
             });
         }
         // Each line was already validated as UTF-8.
-        let headers = std::str::from_utf8(&data[self.headers_start..self.headers_end]).unwrap_or_default();
+        let header_count =
+            std::str::from_utf8(&data[self.headers_start..self.headers_end]).unwrap_or_default();
         Ok(Frame {
             command: self.command,
-            headers: Headers::new(headers, version),
+            headers: Headers::new(header_count, version),
             body,
         })
     }

@@ -21,7 +21,7 @@ fn parser(version: Option<Version>) -> Parser {
     parser
 }
 
-fn only(wire: &[u8], version: Option<Version>) -> Frame<'_> {
+fn single_frame(wire: &[u8], version: Option<Version>) -> Frame<'_> {
     match parser(version).parse(wire) {
         Ok(Parsed::Frame(frame, len)) if len == wire.len() => frame,
         other => panic!("{:?} is {other:?}", String::from_utf8_lossy(wire)),
@@ -36,7 +36,7 @@ fn headers(frame: &Frame<'_>) -> Vec<(String, String)> {
 
 #[test]
 fn a_connect_of_each_version() {
-    let frame = only(
+    let frame = single_frame(
         b"CONNECT\r\naccept-version:1.1,1.2\r\nhost:/\r\npasscode: a\\b:c \r\nheart-beat:10,20\r\n\r\n\0",
         None,
     );
@@ -55,7 +55,7 @@ fn a_connect_of_each_version() {
     );
     assert_eq!(frame.receipt(), None);
 
-    let frame = only(b"CONNECT\nlogin: guest\npasscode: guest\n\n\0", None);
+    let frame = single_frame(b"CONNECT\nlogin: guest\npasscode: guest\n\n\0", None);
     assert_eq!(frame.version(), Some(Version::V1_0));
     assert_eq!(
         frame.headers.get("login").as_deref(),
@@ -64,14 +64,19 @@ fn a_connect_of_each_version() {
     );
     assert_eq!(frame.heart_beat(), Ok(HeartBeat::default()));
 
-    let frame = only(b"STOMP\naccept-version:2.0\n\n\0", None);
+    let frame = single_frame(b"STOMP\naccept-version:2.0\n\n\0", None);
     assert_eq!((frame.command, frame.version()), (Command::Stomp, None));
 }
 
 #[test]
 fn headers_of_each_version() {
     let wire = b"SEND\ndestination: /queue/a\\c\na\\cb:c:d\nfoo:World\nfoo:Hello\n\nhello\0";
-    let value = |version, name| only(wire, Some(version)).headers.get(name).map(String::from);
+    let value = |version, name| {
+        single_frame(wire, Some(version))
+            .headers
+            .get(name)
+            .map(String::from)
+    };
     assert_eq!(
         value(Version::V1_0, "destination").as_deref(),
         Some("/queue/a\\c")
@@ -84,7 +89,7 @@ fn headers_of_each_version() {
         Some("World"),
         "the first counts"
     );
-    let frame = only(wire, Some(Version::V1_2));
+    let frame = single_frame(wire, Some(Version::V1_2));
     let expected = [("a:b", "c:d"), ("foo", "World"), ("foo", "Hello")];
     assert!(
         frame
@@ -105,13 +110,13 @@ fn bodies() {
         ),
         (b"SEND\ncontent-length:0\n\n\0", b""),
     ] {
-        assert_eq!(only(wire, Some(Version::V1_1)).body, body);
+        assert_eq!(single_frame(wire, Some(Version::V1_1)).body, body);
     }
 }
 
 #[test]
-fn what_subscribers_say() {
-    let frame = only(
+fn subscribe_and_ack_headers() {
+    let frame = single_frame(
         b"SUBSCRIBE\nid:0\ndestination:/queue/a\nack:client\nreceipt:7\n\n\0",
         Some(Version::V1_2),
     );
@@ -121,7 +126,7 @@ fn what_subscribers_say() {
     let missing = frame.require("selector").unwrap_err();
     assert_eq!(missing.to_string(), "SUBSCRIBE requires the selector header");
 
-    let frame = only(b"SUBSCRIBE\nack:never\n\n\0", Some(Version::V1_2));
+    let frame = single_frame(b"SUBSCRIBE\nack:never\n\n\0", Some(Version::V1_2));
     let unknown = frame.ack_mode().unwrap_err();
     assert_eq!(
         unknown.to_string(),
@@ -129,13 +134,22 @@ fn what_subscribers_say() {
     );
 
     let wire = b"ACK\nid:a\nmessage-id:m\n\n\0";
-    assert_eq!(only(wire, Some(Version::V1_2)).acknowledged().as_deref(), Ok("a"));
-    assert_eq!(only(wire, Some(Version::V1_1)).acknowledged().as_deref(), Ok("m"));
-    assert_eq!(only(wire, Some(Version::V1_0)).acknowledged().as_deref(), Ok("m"));
+    assert_eq!(
+        single_frame(wire, Some(Version::V1_2)).ack_id().as_deref(),
+        Ok("a")
+    );
+    assert_eq!(
+        single_frame(wire, Some(Version::V1_1)).ack_id().as_deref(),
+        Ok("m")
+    );
+    assert_eq!(
+        single_frame(wire, Some(Version::V1_0)).ack_id().as_deref(),
+        Ok("m")
+    );
 }
 
 #[test]
-fn between_frames() {
+fn filler_between_frames_is_skipped() {
     for (wire, expected) in [
         (&b"\n"[..], Parsed::Blank(1)),
         (b"\0\r\n\nSEND", Parsed::Blank(4)),
@@ -249,7 +263,7 @@ fn violations() {
         Ok(Parsed::Incomplete { total: 200 })
     ));
     let longest = format!("SEND\n\n{}\0", "x".repeat(193));
-    only(longest.as_bytes(), Some(Version::V1_2));
+    single_frame(longest.as_bytes(), Some(Version::V1_2));
 }
 
 #[test]
@@ -271,22 +285,22 @@ fn no_byte_is_searched_twice() {
 
 /// Parses `wire` as the frontend would, and returns each frame and any final error as text. `read_sizes` gives the size of each
 /// read, cyclically.
-fn conversation(wire: &[u8], version: Option<Version>, cuts: &[usize]) -> Vec<String> {
+fn parse_all(wire: &[u8], version: Option<Version>, read_sizes: &[usize]) -> Vec<String> {
     let mut parser = parser(version);
-    let mut cuts = cuts.iter().cycle();
+    let mut read_sizes = read_sizes.iter().cycle();
     let (mut start, mut end, mut needs) = (0, 0, 1);
-    let mut said = Vec::new();
+    let mut events = Vec::new();
     loop {
         while end - start < needs {
             if end == wire.len() {
-                return said;
+                return events;
             }
-            end = wire.len().min(end + cuts.next().unwrap());
+            end = wire.len().min(end + read_sizes.next().unwrap());
         }
         match parser.parse(&wire[start..end]) {
             Ok(Parsed::Frame(frame, len)) => {
-                said.push(format!("{frame:?}"));
-                if frame.command.opens() {
+                events.push(format!("{frame:?}"));
+                if frame.command.is_connect() {
                     parser.connected(frame.version().unwrap_or(Version::V1_2), LIMITS);
                 }
                 start += len;
@@ -298,8 +312,8 @@ fn conversation(wire: &[u8], version: Option<Version>, cuts: &[usize]) -> Vec<St
                 continue;
             }
             Err(error) => {
-                said.push(error.to_string());
-                return said;
+                events.push(error.to_string());
+                return events;
             }
         }
         needs = 1;
@@ -345,9 +359,9 @@ proptest! {
                 *at.get_mut(&mut wire) = byte;
             }
         }
-        let whole = conversation(&wire, version, &[usize::MAX / 2]);
-        prop_assert_eq!(conversation(&wire, version, &[1]), &whole[..]);
-        prop_assert_eq!(conversation(&wire, version, &cuts), &whole[..]);
+        let whole = parse_all(&wire, version, &[usize::MAX / 2]);
+        prop_assert_eq!(parse_all(&wire, version, &[1]), &whole[..]);
+        prop_assert_eq!(parse_all(&wire, version, &cuts), &whole[..]);
     }
 
     #[test]

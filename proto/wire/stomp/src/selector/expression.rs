@@ -14,10 +14,10 @@ pub(super) enum Expression {
     Text(String),
     Integer(i64),
     Float(f64),
-    Truth(bool),
+    Bool(bool),
     Not(Box<Self>),
-    All(Vec<Self>),
-    Any(Vec<Self>),
+    And(Vec<Self>),
+    Or(Vec<Self>),
     Compare(Box<[Self; 2]>, Operator),
     In(String, Vec<Self>),
     Like(String, Pattern),
@@ -37,7 +37,7 @@ pub(super) enum Operator {
 
 impl Operator {
     /// Applies the operator to a comparison result; `None` is unknown.
-    fn holds(self, comparison: Comparison) -> Option<bool> {
+    fn evaluate(self, comparison: Comparison) -> Option<bool> {
         match (self, comparison) {
             (Self::Equal, Comparison::Different) => Some(false),
             (Self::NotEqual, Comparison::Different) => Some(true),
@@ -75,27 +75,29 @@ impl Expression {
     }
 
     /// Evaluates the expression as a condition; `None` is unknown.
-    pub(super) fn holds(&self, headers: Headers<'_, '_>) -> Option<bool> {
+    pub(super) fn evaluate(&self, headers: Headers<'_, '_>) -> Option<bool> {
         match self {
-            Self::Not(condition) => condition.holds(headers).map(|holds| !holds),
-            Self::All(conditions) => {
-                decide(conditions.iter().map(|condition| condition.holds(headers)), false)
-            }
-            Self::Any(conditions) => {
-                decide(conditions.iter().map(|condition| condition.holds(headers)), true)
-            }
+            Self::Not(condition) => condition.evaluate(headers).map(|outcome| !outcome),
+            Self::And(conditions) => short_circuit(
+                conditions.iter().map(|condition| condition.evaluate(headers)),
+                false,
+            ),
+            Self::Or(conditions) => short_circuit(
+                conditions.iter().map(|condition| condition.evaluate(headers)),
+                true,
+            ),
             Self::Compare(sides, operator) => {
                 let [left, right] = &**sides;
-                operator.holds(compare(left.value(headers)?, right.value(headers)?)?)
+                operator.evaluate(compare(left.value(headers)?, right.value(headers)?)?)
             }
             Self::In(name, list) => {
                 let value = Value::Header(headers(name)?);
-                let is_equal = |item: &Self| Operator::Equal.holds(compare(value, item.value(headers)?)?);
-                decide(list.iter().map(is_equal), true)
+                let is_equal = |item: &Self| Operator::Equal.evaluate(compare(value, item.value(headers)?)?);
+                short_circuit(list.iter().map(is_equal), true)
             }
             Self::Like(name, pattern) => headers(name).map(|text| pattern.matches(text)),
             Self::IsNull(name) => Some(headers(name).is_none()),
-            _ => self.value(headers)?.truth(),
+            _ => self.value(headers)?.as_bool(),
         }
     }
 
@@ -106,24 +108,24 @@ impl Expression {
             Self::Text(text) => Some(Value::Text(text)),
             Self::Integer(number) => Some(Value::Integer(*number)),
             Self::Float(number) => Some(Value::Float(*number)),
-            Self::Truth(truth) => Some(Value::Truth(*truth)),
+            Self::Bool(truth) => Some(Value::Bool(*truth)),
             Self::Arithmetic(first, others) => {
                 let first = first.value(headers)?.number()?;
                 others.iter().try_fold(first, |left, (operator, right)| {
                     operator.apply(left, right.value(headers)?)
                 })
             }
-            _ => self.holds(headers).map(Value::Truth),
+            _ => self.evaluate(headers).map(Value::Bool),
         }
     }
 }
 
 /// Three-valued AND (`decisive` is false) or OR (true). Short-circuits at the first condition that equals `decisive`.
-fn decide(conditions: impl Iterator<Item = Option<bool>>, decisive: bool) -> Option<bool> {
+fn short_circuit(conditions: impl Iterator<Item = Option<bool>>, decisive: bool) -> Option<bool> {
     let mut result = Some(!decisive);
-    for holds in conditions {
-        match holds {
-            Some(holds) if holds == decisive => return Some(decisive),
+    for outcome in conditions {
+        match outcome {
+            Some(outcome) if outcome == decisive => return Some(decisive),
             Some(_) => {}
             None => result = None,
         }

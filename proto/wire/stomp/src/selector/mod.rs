@@ -70,6 +70,6 @@ impl Selector {
 
     /// Whether the selector matches a message whose headers are looked up by `header`. Does not allocate.
     pub fn matches<'h>(&self, header: impl Fn(&str) -> Option<&'h str>) -> bool {
-        self.condition.holds(&header) == Some(true)
+        self.condition.evaluate(&header) == Some(true)
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn parse(text: &str) -> Result<Expression> {
         depth: 0,
         scans: 0,
     };
-    let condition = parser.condition(Parser::any)?;
+    let condition = parser.condition(Parser::or_expression)?;
     match parser.token {
         Token::End => Ok(condition),
         _ => Err(parser.expected("an operator or end of input")),
@@ -97,7 +97,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Checks that `expression` can have type `kind`; `start` is the position to report.
-    fn check(&self, expression: Expression, kind: Kind, start: usize) -> Result<Expression> {
+    fn check_type(&self, expression: Expression, kind: Kind, start: usize) -> Result<Expression> {
         if [kind, Kind::Header].contains(&expression.kind()) {
             return Ok(expression);
         }
@@ -111,21 +111,21 @@ impl<'a> Parser<'a> {
     fn condition(&mut self, part: fn(&mut Self) -> Result<Expression>) -> Result<Expression> {
         let start = self.start;
         let expression = part(self)?;
-        self.check(expression, Kind::Condition, start)
+        self.check_type(expression, Kind::Condition, start)
     }
 
     fn number(&mut self, part: fn(&mut Self) -> Result<Expression>) -> Result<Expression> {
         let start = self.start;
         let expression = part(self)?;
-        self.check(expression, Kind::Number, start)
+        self.check_type(expression, Kind::Number, start)
     }
 
-    fn any(&mut self) -> Result<Expression> {
-        self.list("OR", Self::all, Expression::Any)
+    fn or_expression(&mut self) -> Result<Expression> {
+        self.list("OR", Self::and_expression, Expression::Or)
     }
 
-    fn all(&mut self) -> Result<Expression> {
-        self.list("AND", Self::not, Expression::All)
+    fn and_expression(&mut self) -> Result<Expression> {
+        self.list("AND", Self::not, Expression::And)
     }
 
     /// Parses one or more operands separated by `keyword`, and joins several with `combine`.
@@ -133,18 +133,18 @@ impl<'a> Parser<'a> {
         &mut self,
         keyword: &str,
         part: fn(&mut Self) -> Result<Expression>,
-        of: fn(Vec<Expression>) -> Expression,
+        combine: fn(Vec<Expression>) -> Expression,
     ) -> Result<Expression> {
         let start = self.start;
         let first = part(self)?;
         if !self.is_next(keyword) {
             return Ok(first);
         }
-        let mut parts = vec![self.check(first, Kind::Condition, start)?];
+        let mut parts = vec![self.check_type(first, Kind::Condition, start)?];
         while self.take(keyword)? {
             parts.push(self.condition(part)?);
         }
-        Ok(of(parts))
+        Ok(combine(parts))
     }
 
     fn not(&mut self) -> Result<Expression> {
@@ -159,10 +159,10 @@ impl<'a> Parser<'a> {
         let start = self.start;
         let left = self.sum()?;
         if self.take("IS")? {
-            let is_there = self.take("NOT")?;
+            let is_not_null = self.take("NOT")?;
             self.require("NULL")?;
             let is_null = Expression::IsNull(self.name(left, start, "IS")?);
-            return Ok(negate_if(is_there, is_null));
+            return Ok(negate_if(is_not_null, is_null));
         }
         let is_negated = self.take("NOT")?;
         let condition = if self.take("BETWEEN")? {
@@ -176,7 +176,7 @@ impl<'a> Parser<'a> {
         } else if is_negated {
             return Err(self.expected("BETWEEN, IN or LIKE"));
         } else {
-            return self.compared(left);
+            return self.comparison_tail(left);
         };
         Ok(negate_if(is_negated, condition))
     }
@@ -192,11 +192,11 @@ impl<'a> Parser<'a> {
     }
 
     fn between(&mut self, value: Expression, start: usize) -> Result<Expression> {
-        let value = self.check(value, Kind::Number, start)?;
+        let value = self.check_type(value, Kind::Number, start)?;
         let low = self.number(Self::sum)?;
         self.require("AND")?;
         let high = self.number(Self::sum)?;
-        Ok(Expression::All(vec![
+        Ok(Expression::And(vec![
             Expression::Compare([value.clone(), low].into(), Operator::GreaterOrEqual),
             Expression::Compare([value, high].into(), Operator::LessOrEqual),
         ]))
@@ -261,7 +261,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses an optional comparison operator and right operand after `left`.
-    fn compared(&mut self, left: Expression) -> Result<Expression> {
+    fn comparison_tail(&mut self, left: Expression) -> Result<Expression> {
         let operator = match self.token {
             Token::Symbol("=") => Operator::Equal,
             Token::Symbol("<>") => Operator::NotEqual,
@@ -316,7 +316,7 @@ impl<'a> Parser<'a> {
         if others.is_empty() {
             return Ok(first);
         }
-        let first = self.check(first, Kind::Number, start)?;
+        let first = self.check_type(first, Kind::Number, start)?;
         Ok(Expression::Arithmetic(first.into(), others))
     }
 
@@ -355,15 +355,15 @@ impl<'a> Parser<'a> {
             return self.literal(digits);
         }
         if self.take("(")? {
-            let inner = self.nested(Self::any)?;
+            let inner = self.nested(Self::or_expression)?;
             self.require(")")?;
             return Ok(inner);
         }
         if self.take("TRUE")? {
-            return Ok(Expression::Truth(true));
+            return Ok(Expression::Bool(true));
         }
         if self.take("FALSE")? {
-            return Ok(Expression::Truth(false));
+            return Ok(Expression::Bool(false));
         }
         let is_keyword = |name: &str| KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(name));
         let value = match &mut self.token {

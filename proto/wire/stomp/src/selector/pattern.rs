@@ -47,12 +47,12 @@ impl Pattern {
 
     pub(super) fn matches(&self, text: &str) -> bool {
         let [first, middle @ .., last] = &self.0[..] else {
-            return self.0.iter().all(|only| only.strip(text) == Some(""));
+            return self.0.iter().all(|only| only.strip_prefix_of(text) == Some(""));
         };
         let rest = first
-            .strip(text)
+            .strip_prefix_of(text)
             .and_then(|rest| middle.iter().try_fold(rest, |rest, segment| segment.find(rest)));
-        rest.is_some_and(|rest| fits(last.letters.iter().rev(), rest.chars().rev()))
+        rest.is_some_and(|rest| matches_prefix(last.letters.iter().rev(), rest.chars().rev()))
     }
 }
 
@@ -65,21 +65,23 @@ impl Segment {
     }
 
     /// Returns the rest of `text` if it starts with this segment.
-    fn strip<'t>(&self, text: &'t str) -> Option<&'t str> {
+    fn strip_prefix_of<'t>(&self, text: &'t str) -> Option<&'t str> {
         let mut rest = text.chars();
-        fits(self.letters.iter(), &mut rest).then_some(rest.as_str())
+        matches_prefix(self.letters.iter(), &mut rest).then_some(rest.as_str())
     }
 
     /// Returns the rest of `text` after the first match of this segment.
     fn find<'t>(&self, text: &'t str) -> Option<&'t str> {
         match &self.literal {
             Some(literal) => text.split_once(literal.as_str()).map(|(_, rest)| rest),
-            None => text.char_indices().find_map(|(at, _)| self.strip(&text[at..])),
+            None => text
+                .char_indices()
+                .find_map(|(at, _)| self.strip_prefix_of(&text[at..])),
         }
     }
 }
 
-fn fits<'a>(
+fn matches_prefix<'a>(
     mut letters: impl Iterator<Item = &'a Option<char>>,
     mut text: impl Iterator<Item = char>,
 ) -> bool {

@@ -75,7 +75,7 @@ fn not_selected() {
 }
 
 #[test]
-fn what_is_unknown_is_selected_neither_way() {
+fn unknown_matches_neither_the_selector_nor_its_negation() {
     for text in [
         "color = 'red'",
         "color IN ('red')",
@@ -102,7 +102,7 @@ fn what_is_unknown_is_selected_neither_way() {
 }
 
 #[test]
-fn mistakes_have_a_place() {
+fn errors_report_their_position() {
     for (text, position, what) in [
         ("", 1, "expected a value, found end of input"),
         ("ä = ", 5, "expected a value, found end of input"),

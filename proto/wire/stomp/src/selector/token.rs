@@ -48,8 +48,8 @@ impl<'a> Lexer<'a> {
             '\'' => Token::Text(self.quoted('\'')?),
             '"' => Token::Name(self.quoted('"')?),
             '0'..='9' | '.' => Token::Number(self.number(rest)),
-            _ if is_of_name(first) => {
-                let end = rest.find(|letter| !is_of_name(letter)).unwrap_or(rest.len());
+            _ if is_name_char(first) => {
+                let end = rest.find(|letter| !is_name_char(letter)).unwrap_or(rest.len());
                 self.at += end;
                 Token::Word(&rest[..end])
             }
@@ -89,7 +89,7 @@ impl<'a> Lexer<'a> {
         let end = rest.find(|letter: char| {
             let is_sign = matches!(letter, '+' | '-') && matches!(previous, 'e' | 'E');
             previous = letter;
-            !(is_of_name(letter) || letter == '.' || is_sign)
+            !(is_name_char(letter) || letter == '.' || is_sign)
         });
         let end = end.unwrap_or(rest.len());
         self.at += end;
@@ -97,6 +97,6 @@ impl<'a> Lexer<'a> {
     }
 }
 
-fn is_of_name(letter: char) -> bool {
+fn is_name_char(letter: char) -> bool {
     letter.is_alphanumeric() || matches!(letter, '_' | '$')
 }

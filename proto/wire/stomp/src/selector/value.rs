@@ -12,13 +12,13 @@ pub(super) enum Value<'a> {
     Text(&'a str),
     Integer(i64),
     Float(f64),
-    Truth(bool),
+    Bool(bool),
 }
 
 impl Value<'_> {
-    pub(super) fn truth(self) -> Option<bool> {
+    pub(super) fn as_bool(self) -> Option<bool> {
         match self {
-            Self::Truth(truth) => Some(truth),
+            Self::Bool(value) => Some(value),
             Self::Header(text) if text.eq_ignore_ascii_case("true") => Some(true),
             Self::Header(text) if text.eq_ignore_ascii_case("false") => Some(false),
             _ => None,
@@ -61,8 +61,8 @@ pub(super) fn number(text: &str) -> Option<Value<'static>> {
 /// Compares two values; `None` is unknown. Strings and booleans have equality but no order.
 pub(super) fn compare(left: Value<'_>, right: Value<'_>) -> Option<Comparison> {
     match (left, right) {
-        (Value::Truth(_), _) | (_, Value::Truth(_)) => {
-            Some(Comparison::equality(left.truth()? == right.truth()?))
+        (Value::Bool(_), _) | (_, Value::Bool(_)) => {
+            Some(Comparison::equality(left.as_bool()? == right.as_bool()?))
         }
         (Value::Header(left), Value::Text(right))
         | (Value::Text(left), Value::Header(right) | Value::Text(right)) => {

@@ -22,7 +22,7 @@ pub enum ScramError {
 
 /// The client's first message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opening {
+pub struct ClientFirst {
     pub user: String,
     /// The GS2 header: channel binding flag and authorization identity.
     header: String,
@@ -37,10 +37,10 @@ pub struct Exchange {
     header: String,
     nonce: String,
     /// The client's and server's first messages, which the proof covers.
-    said: String,
+    transcript: String,
 }
 
-impl Opening {
+impl ClientFirst {
     /// Parses the client's first message.
     ///
     /// # Errors
@@ -48,7 +48,7 @@ impl Opening {
     pub fn parse(message: &[u8]) -> Result<Self, ScramError> {
         let text = text_of(message)?;
         let mut parts = text.splitn(3, ',');
-        let (Some(binding), Some(other_name), Some(bare)) = (parts.next(), parts.next(), parts.next()) else {
+        let (Some(binding), Some(authzid), Some(bare)) = (parts.next(), parts.next(), parts.next()) else {
             return Err(ScramError::Malformed("missing GS2 header"));
         };
         match binding {
@@ -62,7 +62,7 @@ impl Opening {
         let mut fields = bare.split(',');
         let name = fields.next().and_then(|field| field.strip_prefix("n="));
         let name = name.ok_or(ScramError::Malformed("no user name"))?;
-        if !other_name.is_empty() && other_name.strip_prefix("a=") != Some(name) {
+        if !authzid.is_empty() && authzid.strip_prefix("a=") != Some(name) {
             return Err(ScramError::Unsupported(
                 "an authorization identity other than the user name",
             ));
@@ -72,7 +72,7 @@ impl Opening {
             nonce.filter(|nonce| !nonce.is_empty() && nonce.bytes().all(|byte| byte.is_ascii_graphic()));
         Ok(Self {
             user: unescaped(name)?,
-            header: format!("{binding},{other_name},"),
+            header: format!("{binding},{authzid},"),
             nonce: nonce.ok_or(ScramError::Malformed("no nonce"))?.to_owned(),
             bare: bare.to_owned(),
         })
@@ -81,13 +81,13 @@ impl Opening {
 
 impl Exchange {
     /// Builds the server's challenge to the client's first message. `nonce` must be random, printable and free of commas.
-    pub fn begin(opening: Opening, nonce: &str, salt: &[u8], iterations: u32) -> (Self, String) {
-        let nonce = opening.nonce + nonce;
+    pub fn begin(client_first: ClientFirst, nonce: &str, salt: &[u8], iterations: u32) -> (Self, String) {
+        let nonce = client_first.nonce + nonce;
         let challenge = format!("r={nonce},s={},i={iterations}", STANDARD.encode(salt));
         let exchange = Self {
-            header: opening.header,
+            header: client_first.header,
             nonce,
-            said: format!("{},{challenge}", opening.bare),
+            transcript: format!("{},{challenge}", client_first.bare),
         };
         (exchange, challenge)
     }
@@ -98,8 +98,8 @@ impl Exchange {
     /// The proof is wrong or malformed.
     pub fn finish(&self, message: &[u8], verifier: &Verifier) -> Result<String, ScramError> {
         let text = text_of(message)?;
-        let (unproved, proof) = text.rsplit_once(",p=").ok_or(ScramError::Malformed("no proof"))?;
-        let mut fields = unproved.split(',');
+        let (without_proof, proof) = text.rsplit_once(",p=").ok_or(ScramError::Malformed("no proof"))?;
+        let mut fields = without_proof.split(',');
         let binding = fields.next().and_then(|field| field.strip_prefix("c="));
         if binding != Some(&STANDARD.encode(&self.header)) {
             return Err(ScramError::Malformed("GS2 header mismatch"));
@@ -117,8 +117,8 @@ impl Exchange {
             server_key,
             ..
         } = verifier;
-        let all = format!("{},{unproved}", self.said);
-        let signature = mechanism.hmac(stored_key, all.as_bytes());
+        let auth_message = format!("{},{without_proof}", self.transcript);
+        let signature = mechanism.hmac(stored_key, auth_message.as_bytes());
         if proof.len() != signature.len() {
             return Err(ScramError::Malformed("invalid proof length"));
         }
@@ -126,7 +126,7 @@ impl Exchange {
         match bool::from(mechanism.hash(&client_key).ct_eq(stored_key)) {
             true => Ok(format!(
                 "v={}",
-                STANDARD.encode(mechanism.hmac(server_key, all.as_bytes()))
+                STANDARD.encode(mechanism.hmac(server_key, auth_message.as_bytes()))
             )),
             false => Err(ScramError::WrongProof),
         }
@@ -143,17 +143,17 @@ fn text_of(message: &[u8]) -> Result<&str, ScramError> {
 /// Decodes a SCRAM user name, in which `,` and `=` are escaped as `=2C` and `=3D`.
 fn unescaped(name: &str) -> Result<String, ScramError> {
     let mut parts = name.split('=');
-    let mut whole = parts.next().unwrap_or_default().to_owned();
+    let mut decoded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (c, rest) = match (part.strip_prefix("2C"), part.strip_prefix("3D")) {
             (Some(rest), _) => (',', rest),
             (_, Some(rest)) => ('=', rest),
             _ => return Err(ScramError::Malformed("unescaped = in user name")),
         };
-        whole.push(c);
-        whole.push_str(rest);
+        decoded.push(c);
+        decoded.push_str(rest);
     }
-    Ok(whole)
+    Ok(decoded)
 }
 
 #[cfg(test)]

@@ -12,27 +12,27 @@ fn prove(
     header: &str,
     bare: &str,
     challenge: &str,
-    own_nonce_again: &str,
+    nonce_prefix: &str,
 ) -> (String, String) {
     let fields: Vec<&str> = challenge.splitn(3, ',').map(|field| &field[2..]).collect();
     let (salt, iterations) = (STANDARD.decode(fields[1]).unwrap(), fields[2].parse().unwrap());
     let salted = mechanism.stretch(password, &salt, iterations);
     let client_key = mechanism.hmac(&salted, b"Client Key");
-    let unproved = format!("c={},r={own_nonce_again}{}", STANDARD.encode(header), fields[0]);
-    let all = format!("{bare},{challenge},{unproved}");
-    let signature = mechanism.hmac(&mechanism.hash(&client_key), all.as_bytes());
+    let without_proof = format!("c={},r={nonce_prefix}{}", STANDARD.encode(header), fields[0]);
+    let auth_message = format!("{bare},{challenge},{without_proof}");
+    let signature = mechanism.hmac(&mechanism.hash(&client_key), auth_message.as_bytes());
     let proof: Vec<u8> = client_key.iter().zip(signature).map(|(a, b)| a ^ b).collect();
     let server_key = mechanism.hmac(&salted, b"Server Key");
     let expected = format!(
         "v={}",
-        STANDARD.encode(mechanism.hmac(&server_key, all.as_bytes()))
+        STANDARD.encode(mechanism.hmac(&server_key, auth_message.as_bytes()))
     );
-    (format!("{unproved},p={}", STANDARD.encode(proof)), expected)
+    (format!("{without_proof},p={}", STANDARD.encode(proof)), expected)
 }
 
 #[test]
 fn the_example_of_rfc_7677() {
-    let opening = Opening::parse(b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO").unwrap();
+    let opening = ClientFirst::parse(b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO").unwrap();
     assert_eq!(opening.user, "user");
     let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
     let (exchange, challenge) = Exchange::begin(opening, "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0", &salt, 4_096);
@@ -50,7 +50,7 @@ fn the_example_of_rfc_7677() {
 }
 
 #[test]
-fn what_is_no_first_message_is_refused() {
+fn invalid_first_messages_are_refused() {
     for (message, wanted) in [
         ("", ScramError::Malformed("missing GS2 header")),
         ("n,,", ScramError::Malformed("no user name")),
@@ -72,17 +72,17 @@ fn what_is_no_first_message_is_refused() {
         ("n,,n=a=b,r=b", ScramError::Malformed("unescaped = in user name")),
         (&"n".repeat(5_000), ScramError::Malformed("too long")),
     ] {
-        assert_eq!(Opening::parse(message.as_bytes()), Err(wanted), "{message}");
+        assert_eq!(ClientFirst::parse(message.as_bytes()), Err(wanted), "{message}");
     }
     assert_eq!(
-        Opening::parse(b"n,,n=\xff,r=b"),
+        ClientFirst::parse(b"n,,n=\xff,r=b"),
         Err(ScramError::Malformed("not UTF-8"))
     );
 }
 
 proptest! {
     #[test]
-    fn whoever_knows_the_password_gets_in(
+    fn only_the_correct_password_authenticates(
         user in "\\PC{1,12}",
         password in "\\PC{1,12}",
         other in "\\PC{1,12}",
@@ -95,7 +95,7 @@ proptest! {
         let name = user.replace('=', "=3D").replace(',', "=2C");
         let header = if names_itself { format!("y,a={name},") } else { "n,,".to_owned() };
         let bare = format!("n={name},r=abc{extension}");
-        let opening = Opening::parse(format!("{header}{bare}").as_bytes()).unwrap();
+        let opening = ClientFirst::parse(format!("{header}{bare}").as_bytes()).unwrap();
         prop_assert_eq!(&opening.user, &user);
         let verifier = Verifier::derive(mechanism, &password, salt.clone(), 2);
         let (exchange, challenge) = Exchange::begin(opening, "def", &salt, 2);
@@ -106,24 +106,24 @@ proptest! {
         // A verifier round-trips through its text form.
         let read: Verifier = verifier.to_string().parse().unwrap();
         prop_assert_eq!(&read, &verifier);
-        if !verifier.is_of(&other) {
+        if !verifier.matches_password(&other) {
             let (message, _) = prove(mechanism, &other, &header, &bare, &challenge, "");
             prop_assert_eq!(exchange.finish(message.as_bytes(), &verifier), Err(ScramError::WrongProof));
         }
         // A truncated proof is rejected, and so is one replayed from another exchange.
         prop_assert!(exchange.finish(&message.as_bytes()[..message.len() - 5], &verifier).is_err());
-        let opening = Opening::parse(format!("{header}{bare}").as_bytes()).unwrap();
+        let opening = ClientFirst::parse(format!("{header}{bare}").as_bytes()).unwrap();
         let (later, _) = Exchange::begin(opening, "ghi", &salt, 2);
         prop_assert!(later.finish(message.as_bytes(), &verifier).is_err());
     }
 
     #[test]
-    fn no_message_makes_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..60), text in "[ny,=a-r]{0,30}") {
+    fn arbitrary_messages_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..60), text in "[ny,=a-r]{0,30}") {
         let verifier = Verifier::derive(Mechanism::Sha256, "p", b"s".to_vec(), 1);
-        let opening = Opening::parse(b"n,,n=a,r=b").unwrap();
+        let opening = ClientFirst::parse(b"n,,n=a,r=b").unwrap();
         let (exchange, _) = Exchange::begin(opening, "c", b"s", 1);
         for message in [&bytes[..], text.as_bytes()] {
-            let _ = Opening::parse(message);
+            let _ = ClientFirst::parse(message);
             prop_assert!(exchange.finish(message, &verifier).is_err());
         }
     }

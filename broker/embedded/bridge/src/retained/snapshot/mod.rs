@@ -6,8 +6,8 @@
 
 use std::collections::HashMap;
 
-use super::ledger::{ABSENT, Change, Ledger, Local, MAX_TOPICS, Progress};
-use crate::topics::{Way, matches};
+use super::tracker::{ABSENT, Change, Local, MAX_TOPICS, Progress, RetainedTracker};
+use crate::topics::{FlowDirection, matches};
 use crate::wire::digest;
 
 /// The classification of an incoming retained message.
@@ -45,7 +45,7 @@ pub(crate) struct Arrival {
 struct Request {
     filter: String,
     /// The peer's window was not full at the SUBSCRIBE, so its queue was empty.
-    had_room: bool,
+    had_capacity: bool,
 }
 
 #[derive(Debug, Default)]
@@ -116,12 +116,14 @@ impl Snapshot {
         self.topics.get_mut(topic)
     }
 
-    pub(super) fn passed(&mut self, way: Way, topic: &str, digest: u64) {
+    pub(super) fn record_forwarded(&mut self, direction: FlowDirection, topic: &str, digest: u64) {
         let phase = self.phase;
         let Some(expected) = self.entry(topic) else { return };
-        (expected.superseded, expected.wins_conflict) =
-            ((way == Way::Out).then_some(digest), way == Way::Out);
-        if way == Way::In {
+        (expected.superseded, expected.wins_conflict) = (
+            (direction == FlowDirection::Out).then_some(digest),
+            direction == FlowDirection::Out,
+        );
+        if direction == FlowDirection::In {
             (expected.local.digest, expected.is_seen, expected.is_stored) = (digest, true, digest != ABSENT);
         }
         if phase == Phase::Lingering {
@@ -130,13 +132,13 @@ impl Snapshot {
     }
 }
 
-impl Ledger {
+impl RetainedTracker {
     /// Adds a topic to the snapshot that is about to be requested.
     pub(super) fn expect(&mut self, topic: &str, mut local: Local, is_shared: bool) -> &mut Expected {
         let has_changed = is_shared && self.has_changed(topic, local);
         let change = self.changes.get(topic);
         if let Some(change) =
-            change.filter(|change| change.way == Way::In && change.progress == Progress::Sent)
+            change.filter(|change| change.direction == FlowDirection::In && change.progress == Progress::Sent)
             && !change.may_be_ignored
         {
             local.digest = change.digest;
@@ -152,7 +154,8 @@ impl Ledger {
             at_peer: change.and_then(Change::at_peer).or(before),
             // A value may be absent because it expired, so a deletion removes only what the bridge knows.
             wins_conflict: has_changed
-                && (local.digest != ABSENT || change.is_some_and(|change| change.way == Way::Out)),
+                && (local.digest != ABSENT
+                    || change.is_some_and(|change| change.direction == FlowDirection::Out)),
             ..Expected::default()
         };
         self.snapshot
@@ -177,7 +180,7 @@ impl Ledger {
             .requests
             .extend(filters.into_iter().map(|filter| Request {
                 filter: filter.to_owned(),
-                had_room: is_idle,
+                had_capacity: is_idle,
             }));
         (snapshot.phase, snapshot.ping) = (Phase::Subscribing, ping);
     }
@@ -186,7 +189,7 @@ impl Ledger {
     pub(crate) fn apply_outbound(&mut self) {
         for (topic, expected) in self.snapshot.iter_mut().flat_map(|snapshot| &mut snapshot.topics) {
             if let Some(change) = self.changes.get(topic)
-                && change.way == Way::Out
+                && change.direction == FlowDirection::Out
                 && change.progress == Progress::Sent
             {
                 expected.is_stored = change.digest != ABSENT;
@@ -202,7 +205,7 @@ impl Ledger {
             && (snapshot.phase == Phase::Subscribing || pongs < snapshot.ping)
         {
             for request in snapshot.requests.iter_mut().skip(snapshot.earlier) {
-                request.had_room = snapshot.phase != Phase::Subscribing;
+                request.had_capacity = snapshot.phase != Phase::Subscribing;
             }
         }
     }
@@ -295,12 +298,12 @@ impl Ledger {
         if phase == Phase::Lingering && !snapshot.topics.contains_key(topic) {
             return Observed::Live;
         }
-        let (mut due, mut acknowledged, mut had_room) = (0, 0, true);
+        let (mut due, mut acknowledged, mut had_capacity) = (0, 0, true);
         for (index, request) in snapshot.requests.iter().enumerate() {
             if matches(remote_topic, &request.filter) {
                 due += 1;
                 acknowledged += usize::from(phase != Phase::Subscribing || index < snapshot.earlier);
-                had_room &= request.had_room;
+                had_capacity &= request.had_capacity;
             }
         }
         let Some(expected) = snapshot.entry(topic).filter(|expected| expected.copies < due) else {
@@ -310,7 +313,7 @@ impl Ledger {
         let is_certain = is_marked || (is_copy && phase != Phase::Lingering);
         let may_drop = !needs_proof
             || (is_new_session && !expected.is_seen)
-            || ((expected.is_stored || self.assumes_stored) && (is_marked || had_room));
+            || ((expected.is_stored || self.assumes_stored) && (is_marked || had_capacity));
         let digest = digest(payload);
         let (is_equal, is_redundant) = (
             digest == expected.local.digest,
@@ -345,7 +348,7 @@ impl Ledger {
         let is_recorded =
             !self.changes.contains_key(topic) && self.rows.get(topic).is_some_and(|row| row.is_visible);
         if is_equal && is_shared && !is_recorded && !self.is_in_transit(topic) {
-            self.record(topic, Way::In, digest, Progress::Confirmed, false);
+            self.record(topic, FlowDirection::In, digest, Progress::Confirmed, false);
         }
         if is_redundant && !is_equal && is_shared && !self.refusals.contains_key(topic) {
             // The local value wins, so it must be sent. If it already was, the peer's value may be the later one.

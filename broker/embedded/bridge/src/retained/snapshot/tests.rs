@@ -11,9 +11,9 @@ fn a_message_that_may_be_live_is_not_redundant() {
         (false, "old", Observed::Conflicting),
         (true, "old", Observed::Redundant),
     ] {
-        let mut ledger = Ledger::default();
-        ledger.record("a", Way::In, digest(b"old"), Progress::Confirmed, true);
-        ledger.expect(
+        let mut tracker = RetainedTracker::default();
+        tracker.record("a", FlowDirection::In, digest(b"old"), Progress::Confirmed, true);
+        tracker.expect(
             "a",
             Local {
                 digest: digest(b"ours"),
@@ -21,12 +21,12 @@ fn a_message_that_may_be_live_is_not_redundant() {
             },
             true,
         );
-        ledger.subscribing(["#"], true, 1);
+        tracker.subscribing(["#"], true, 1);
         if is_subscribed {
-            ledger.subscribed();
+            tracker.subscribed();
         }
         assert_eq!(
-            ledger.observe("a", "a", payload.as_bytes(), Arrival::default()),
+            tracker.observe("a", "a", payload.as_bytes(), Arrival::default()),
             expected,
             "{payload}"
         );
@@ -35,10 +35,10 @@ fn a_message_that_may_be_live_is_not_redundant() {
 
 #[test]
 fn a_value_from_the_backlog_is_not_delivered_again() {
-    let mut ledger = Ledger::default();
-    ledger.record("a", Way::In, digest(b"theirs"), Progress::Sent, true);
-    ledger.record("a", Way::Out, digest(b"ours"), Progress::Sent, true);
-    ledger.expect(
+    let mut tracker = RetainedTracker::default();
+    tracker.record("a", FlowDirection::In, digest(b"theirs"), Progress::Sent, true);
+    tracker.record("a", FlowDirection::Out, digest(b"ours"), Progress::Sent, true);
+    tracker.expect(
         "a",
         Local {
             digest: digest(b"ours"),
@@ -46,10 +46,10 @@ fn a_value_from_the_backlog_is_not_delivered_again() {
         },
         true,
     );
-    ledger.subscribing(["#"], true, 1);
-    ledger.subscribed();
+    tracker.subscribing(["#"], true, 1);
+    tracker.subscribed();
     assert_eq!(
-        ledger.observe("a", "a", b"theirs", Arrival::default()),
+        tracker.observe("a", "a", b"theirs", Arrival::default()),
         Observed::Redundant
     );
 }
@@ -64,8 +64,8 @@ fn the_side_that_changed_wins() {
         ("", 0, "old", Observed::Redundant),
         ("", 0, "theirs", Observed::Current),
     ] {
-        let mut ledger = Ledger::default();
-        ledger.rows.insert(
+        let mut tracker = RetainedTracker::default();
+        tracker.rows.insert(
             "a".into(),
             Row {
                 digest: digest(b"old"),
@@ -73,7 +73,7 @@ fn the_side_that_changed_wins() {
                 ..Row::default()
             },
         );
-        ledger.expect(
+        tracker.expect(
             "a",
             Local {
                 digest: digest(local.as_bytes()),
@@ -82,23 +82,23 @@ fn the_side_that_changed_wins() {
             },
             true,
         );
-        ledger.subscribing(["#"], true, 1);
-        ledger.subscribed();
+        tracker.subscribing(["#"], true, 1);
+        tracker.subscribed();
         assert_eq!(
-            ledger.observe("a", "a", remote.as_bytes(), Arrival::default()),
+            tracker.observe("a", "a", remote.as_bytes(), Arrival::default()),
             expected,
             "{local} {remote}"
         );
         assert_eq!(
-            ledger.observe("a", "a", remote.as_bytes(), Arrival::default()),
+            tracker.observe("a", "a", remote.as_bytes(), Arrival::default()),
             Observed::Live
         );
     }
 }
 
-fn expecting(payload: &str) -> Ledger {
-    let mut ledger = Ledger::default();
-    ledger.expect(
+fn expecting(payload: &str) -> RetainedTracker {
+    let mut tracker = RetainedTracker::default();
+    tracker.expect(
         "a",
         Local {
             digest: digest(payload.as_bytes()),
@@ -106,7 +106,7 @@ fn expecting(payload: &str) -> Ledger {
         },
         false,
     );
-    ledger
+    tracker
 }
 
 #[test]
@@ -116,50 +116,58 @@ fn a_live_change_supersedes_the_snapshot_connection() {
         (Some("new"), Observed::Redundant),
         (Some(""), Observed::Redundant),
     ] {
-        let mut ledger = expecting("old");
-        assert!(ledger.note_stored("a", b"new"));
+        let mut tracker = expecting("old");
+        assert!(tracker.note_stored("a", b"new"));
         if let Some(payload) = live {
-            ledger.passed(Way::In, "a", &Publish::new("a", QoS::AtLeastOnce, payload, None));
+            tracker.record_forwarded(
+                FlowDirection::In,
+                "a",
+                &Publish::new("a", QoS::AtLeastOnce, payload, None),
+            );
         }
-        assert_eq!(ledger.observe_stored("a", b"new"), expected, "{live:?}");
+        assert_eq!(tracker.observe_stored("a", b"new"), expected, "{live:?}");
     }
 }
 
 #[test]
 fn a_new_outbound_value_does_not_return_through_the_snapshot_connection() {
-    let mut ledger = expecting("old");
-    ledger.passed(
-        Way::Out,
+    let mut tracker = expecting("old");
+    tracker.record_forwarded(
+        FlowDirection::Out,
         "b",
         &Publish::new("b", QoS::AtLeastOnce, "second", None),
     );
-    assert_eq!(ledger.observe_stored("b", b"first"), Observed::Redundant);
+    assert_eq!(tracker.observe_stored("b", b"first"), Observed::Redundant);
 }
 
 /// Simulates an MQTT 3.1.1 peer with a FIFO queue, which handles SUBSCRIBE after `before` live messages. Returns what local
 /// subscribers receive.
 fn delivered(stored: &'static str, live: &[&'static str], before: usize, window: usize) -> Vec<&'static str> {
-    let (mut ledger, mut queue) = (expecting("x"), live.to_vec());
+    let (mut tracker, mut queue) = (expecting("x"), live.to_vec());
     if !stored.is_empty() {
-        ledger.note_stored("a", stored.as_bytes());
+        tracker.note_stored("a", stored.as_bytes());
     }
     let copy = live[..before].last().unwrap_or(&stored);
     if !copy.is_empty() {
         queue.insert(before, copy);
     }
-    ledger.subscribing(["#"], true, 1);
+    tracker.subscribing(["#"], true, 1);
     let mut delivered = Vec::new();
     for (index, payload) in queue.into_iter().enumerate() {
         if index == before.min(window) {
-            ledger.subscribed();
+            tracker.subscribed();
         }
-        ledger.note_inflight(u64::from(index >= window));
+        tracker.note_inflight(u64::from(index >= window));
         let arrival = Arrival {
             is_marked: false,
             needs_proof: true,
         };
-        if ledger.observe("a", "a", payload.as_bytes(), arrival) != Observed::Redundant {
-            ledger.passed(Way::In, "a", &Publish::new("a", QoS::ExactlyOnce, payload, None));
+        if tracker.observe("a", "a", payload.as_bytes(), arrival) != Observed::Redundant {
+            tracker.record_forwarded(
+                FlowDirection::In,
+                "a",
+                &Publish::new("a", QoS::ExactlyOnce, payload, None),
+            );
             delivered.push(payload);
         }
     }

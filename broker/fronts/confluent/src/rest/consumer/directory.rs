@@ -96,8 +96,8 @@ pub(crate) async fn create(context: &Context, definition: Definition, protocol: 
 impl Account {
     async fn open(context: &Context) -> Result<Arc<Self>> {
         let (topics, name) = (&context.proxy.topics, &context.caller.principal.account().name);
-        let level = topics.streams().level_5().await.ok().flatten();
-        let level = level.ok_or_else(|| {
+        let format = topics.streams().require_format_5().await.ok().flatten();
+        let format = format.ok_or_else(|| {
             Code::RETRIABLE.with("consumer instances are unavailable until all nodes are upgraded")
         })?;
         let account = {
@@ -108,7 +108,7 @@ impl Account {
             {
                 Arc::clone(account)
             } else {
-                let table = Arc::new(InstanceTable::open(topics, level, name)?);
+                let table = Arc::new(InstanceTable::open(topics, format, name)?);
                 let account = Arc::new(Self {
                     table,
                     loaded: OnceCell::new(),
@@ -139,7 +139,7 @@ impl Account {
         self.instances
             .lock()
             .get(&(group.to_owned(), name.to_owned()))
-            .filter(|instance| !instance.is_gone())
+            .filter(|instance| !instance.is_discarded())
             .cloned()
     }
 
@@ -153,7 +153,10 @@ impl Account {
             (definition.group.clone(), definition.name.clone()),
             self.instances.lock(),
         );
-        if instances.get(&key).is_some_and(|instance| !instance.is_gone()) {
+        if instances
+            .get(&key)
+            .is_some_and(|instance| !instance.is_discarded())
+        {
             return Err(
                 Code::INSTANCE_EXISTS.with("the group already has a consumer instance with this name")
             );
@@ -182,7 +185,10 @@ impl Account {
             // Undoes a join that was in flight when the instance was deleted.
             running.leave().await;
             if let Some(account) = account.upgrade() {
-                account.instances.lock().retain(|_, instance| !instance.is_gone());
+                account
+                    .instances
+                    .lock()
+                    .retain(|_, instance| !instance.is_discarded());
             }
         });
         Ok(instance)

@@ -70,7 +70,7 @@ impl Instance {
             relay: Arc::clone(&context.proxy.relay),
             table,
             state: Mutex::new(State {
-                assigned: stored.source.fixed(),
+                assigned: stored.source.manual_assignment(),
                 stored,
                 membership: None,
                 error: None,
@@ -96,7 +96,7 @@ impl Instance {
         if !self.table.is_current(&self.topics) {
             return Err(ErrorCode::NOT_COORDINATOR.into());
         }
-        if self.is_gone() {
+        if self.is_discarded() {
             Err(not_found())
         } else {
             Ok(state)
@@ -104,7 +104,7 @@ impl Instance {
     }
 
     /// Locks the state once a rebalance has ended, failed or taken too long.
-    pub(crate) async fn settled(&self) -> Result<MutexGuard<'_, State>> {
+    pub(crate) async fn lock_after_rebalance(&self) -> Result<MutexGuard<'_, State>> {
         let (deadline, mut changes) = (Instant::now() + REBALANCE_WAIT, self.changes.subscribe());
         loop {
             let state = self.lock().await?;
@@ -119,7 +119,7 @@ impl Instance {
     pub(super) async fn resume(&self) -> Result<()> {
         if !std::mem::replace(&mut self.lock().await?.is_active, true) {
             self.source_changed.notify_one();
-            drop(self.settled().await?);
+            drop(self.lock_after_rebalance().await?);
         }
         Ok(())
     }
@@ -137,7 +137,7 @@ impl Instance {
     /// Sets the subscription or manual assignment. Returns once the partitions are assigned and have positions, so that the
     /// first poll finds records.
     pub(crate) async fn set_source(&self, scope: Scope<'_>, source: Source) -> Result<()> {
-        let mut state = self.settled().await?;
+        let mut state = self.lock_after_rebalance().await?;
         let before = &state.stored.source;
         if *before != Source::None
             && source != Source::None
@@ -154,7 +154,7 @@ impl Instance {
                 ..state.stored.clone()
             };
             self.save(&stored).await?;
-            self.assign(&mut state, stored.source.fixed());
+            self.assign(&mut state, stored.source.manual_assignment());
             state.stored.source = stored.source;
             if !state.stored.source.is_subscription() && state.membership.take().is_some() {
                 self.leave().await;
@@ -162,9 +162,9 @@ impl Instance {
             self.source_changed.notify_one();
         }
         drop(state);
-        let mut state = self.settled().await?;
+        let mut state = self.lock_after_rebalance().await?;
         state.error.clone().map_or(Ok(()), Err)?;
-        self.locate(scope, &mut state).await
+        self.init_positions(scope, &mut state).await
     }
 
     pub(super) fn assign(&self, state: &mut State, assigned: Option<BTreeSet<Partition>>) {
@@ -196,7 +196,7 @@ impl Instance {
     }
 
     pub(crate) async fn close(&self, scope: Scope<'_>) -> Result<()> {
-        let mut state = self.settled().await?;
+        let mut state = self.lock_after_rebalance().await?;
         state.confirm();
         self.auto_commit(scope, &mut state).await;
         drop(state);
@@ -218,7 +218,7 @@ impl Instance {
         self.source_changed.notify_one();
     }
 
-    pub(super) fn is_gone(&self) -> bool {
+    pub(super) fn is_discarded(&self) -> bool {
         *self.changes.borrow()
     }
 

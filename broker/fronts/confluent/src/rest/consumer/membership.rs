@@ -17,10 +17,10 @@ use super::instance::{Instance, State};
 use super::stored::{PatternCache, Protocol};
 use crate::rest::error::{Code, Result};
 
-const HEARTBEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF: Duration = Duration::from_millis(50);
-const SESSION_MS: i32 = 15_000;
-const REBALANCE_MS: i32 = 30_000;
+const SESSION_TIMEOUT_MS: i32 = 15_000;
+const REBALANCE_TIMEOUT_MS: i32 = 30_000;
 
 struct Member<'a> {
     instance: &'a Instance,
@@ -54,18 +54,22 @@ pub(super) async fn maintain(instance: &Instance) {
             return;
         };
         let scope = instance.topics.scope(&owner);
-        let pause = match state.stored.protocol {
-            Protocol::Classic => member.classic(scope, state).await,
-            Protocol::Consumer => member.consumer(scope, state).await,
+        let delay = match state.stored.protocol {
+            Protocol::Classic => member.classic_heartbeat(scope, state).await,
+            Protocol::Consumer => member.consumer_heartbeat(scope, state).await,
         };
-        if let Err(error) = &pause
+        if let Err(error) = &delay
             && error.code != Code::RETRIABLE
             && let Ok(mut state) = instance.lock().await
         {
             instance.assign(&mut state, None);
             state.error = Some(error.clone());
         }
-        let _ = timeout(pause.unwrap_or(HEARTBEAT), instance.source_changed.notified()).await;
+        let _ = timeout(
+            delay.unwrap_or(HEARTBEAT_INTERVAL),
+            instance.source_changed.notified(),
+        )
+        .await;
     }
 }
 
@@ -80,7 +84,11 @@ impl Member<'_> {
     }
 
     /// Sends a heartbeat, and rejoins if necessary. Returns the time until the next call.
-    async fn classic(&mut self, scope: Scope<'_>, mut state: MutexGuard<'_, State>) -> Result<Duration> {
+    async fn classic_heartbeat(
+        &mut self,
+        scope: Scope<'_>,
+        mut state: MutexGuard<'_, State>,
+    ) -> Result<Duration> {
         let (instance, definition) = (self.instance, &self.instance.definition);
         let (topics, (member, generation)) = (
             state.stored.source.topics_with(scope, &mut self.pattern),
@@ -98,8 +106,8 @@ impl Member<'_> {
                 .iter()
                 .all(|(topic, count)| partition_count(scope, topic) == *count);
         if state.assigned.is_some() {
-            if is_unchanged && scope.beat(&heartbeat).await.error.is_none() {
-                return Ok(HEARTBEAT);
+            if is_unchanged && scope.heartbeat(&heartbeat).await.error.is_none() {
+                return Ok(HEARTBEAT_INTERVAL);
             }
             instance.auto_commit(scope, &mut state).await;
             instance.assign(&mut state, None);
@@ -120,7 +128,7 @@ impl Member<'_> {
                     let mut partitions = assignor::decode_assignment(&assignment);
                     partitions.retain(|(topic, partition)| self.topics.contains(topic) && *partition >= 0);
                     instance.assign(&mut state, Some(partitions));
-                    instance.locate(scope, &mut state).await?;
+                    instance.init_positions(scope, &mut state).await?;
                 }
             }
             Err(ErrorCode::REBALANCE_IN_PROGRESS | ErrorCode::ILLEGAL_GENERATION) => {}
@@ -128,7 +136,7 @@ impl Member<'_> {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL)
                 if scope.describe_assigned(&definition.group).await.is_ok() =>
             {
-                self.switch(&mut state, Protocol::Consumer).await?;
+                self.rejoin_with(&mut state, Protocol::Consumer).await?;
             }
             Err(error) => return Err(error.into()),
         }
@@ -146,8 +154,8 @@ impl Member<'_> {
         );
         let request = JoinGroupRequest {
             group: group.clone(),
-            session_timeout_ms: SESSION_MS,
-            rebalance_timeout_ms: REBALANCE_MS,
+            session_timeout_ms: SESSION_TIMEOUT_MS,
+            rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
             member,
             instance: instance.clone(),
             protocol_type: "consumer".into(),
@@ -190,7 +198,11 @@ impl Member<'_> {
     }
 
     /// The KIP-848 counterpart of [`classic_heartbeat`](Self::classic_heartbeat).
-    async fn consumer(&mut self, scope: Scope<'_>, mut state: MutexGuard<'_, State>) -> Result<Duration> {
+    async fn consumer_heartbeat(
+        &mut self,
+        scope: Scope<'_>,
+        mut state: MutexGuard<'_, State>,
+    ) -> Result<Duration> {
         let (instance, definition, topics) = (
             self.instance,
             &self.instance.definition,
@@ -207,20 +219,20 @@ impl Member<'_> {
             member: definition.member.clone(),
             instance: Some(definition.member.clone()),
             epoch,
-            rebalance_timeout_ms: if is_full { REBALANCE_MS } else { -1 },
+            rebalance_timeout_ms: if is_full { REBALANCE_TIMEOUT_MS } else { -1 },
             topics: is_full.then(|| topics.clone()),
             owned: Some(self.owned.clone()),
             ..ConsumerGroupHeartbeatRequest::default()
         };
-        let response = scope.beat_assigned(request, self.caller()).await;
+        let response = scope.consumer_group_heartbeat(request, self.caller()).await;
         match response.error {
             ErrorCode::NONE => {
                 (self.topics, state.membership) = (topics, Some((definition.member.clone(), response.epoch)))
             }
             ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::FENCED_MEMBER_EPOCH => {
-                self.switch(&mut state, Protocol::Consumer).await?
+                self.rejoin_with(&mut state, Protocol::Consumer).await?
             }
-            ErrorCode::GROUP_ID_NOT_FOUND => self.switch(&mut state, Protocol::Classic).await?,
+            ErrorCode::GROUP_ID_NOT_FOUND => self.rejoin_with(&mut state, Protocol::Classic).await?,
             error => return Err((error, response.error_message.unwrap_or_default()).into()),
         }
         let Some(assignment) = response.assignment else {
@@ -240,12 +252,12 @@ impl Member<'_> {
         }
         self.owned = assignment.topics;
         instance.assign(&mut state, Some(partitions));
-        instance.locate(scope, &mut state).await?;
+        instance.init_positions(scope, &mut state).await?;
         Ok(BACKOFF)
     }
 
     /// Resets the membership, to rejoin with `protocol`. All members of a group must use the same protocol.
-    async fn switch(&self, state: &mut State, protocol: Protocol) -> Result<()> {
+    async fn rejoin_with(&self, state: &mut State, protocol: Protocol) -> Result<()> {
         (state.stored.protocol, state.membership) = (protocol, None);
         self.instance.assign(state, None);
         self.instance.save(&state.stored).await

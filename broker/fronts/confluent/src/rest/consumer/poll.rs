@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mainstem_core::budget::NoRoom;
+use mainstem_core::budget::ChargeError;
 use mainstem_topics::Scope;
 use mainstem_topics::records::{Cursor, PartitionRecords};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -28,9 +28,9 @@ const BACKOFF: Duration = Duration::from_millis(100);
 pub(super) struct LastPoll {
     key: Vec<u8>,
     /// Each partition that the poll advanced, with its previous and new offset.
-    moved: Vec<(Partition, i64, i64)>,
+    advanced: Vec<(Partition, i64, i64)>,
     /// Rotates the partition that is read first.
-    turn: usize,
+    rotation: usize,
 }
 
 impl Instance {
@@ -56,7 +56,7 @@ impl Instance {
                 REDUCED_BYTES
             });
             let found = self
-                .read(context.scope(), &mut state, last.turn, max_bytes)
+                .read(context.scope(), &mut state, last.rotation, max_bytes)
                 .await?;
             let bytes: usize = found
                 .iter()
@@ -67,7 +67,7 @@ impl Instance {
             if bytes > 2 * MAX_BYTES {
                 charge.set(COPIES * bytes);
                 if !charge.has_room() {
-                    return Err(Code::TOO_MANY.with(NoRoom::Exhausted));
+                    return Err(Code::TOO_MANY.with(ChargeError::Exhausted));
                 }
             }
             let is_due = Instant::now() >= deadline;
@@ -76,8 +76,11 @@ impl Instance {
                 for (partition, offset) in rendered.positions {
                     if let Some(position) = state.stored.positions.get_mut(&partition) {
                         position.unconfirmed = Some(position.offset);
-                        last.moved
-                            .push((partition, std::mem::replace(&mut position.offset, offset), offset));
+                        last.advanced.push((
+                            partition,
+                            std::mem::replace(&mut position.offset, offset),
+                            offset,
+                        ));
                     }
                 }
                 return rendered.body;
@@ -127,9 +130,9 @@ impl Instance {
             .get(IDEMPOTENCY_KEY)
             .map(|key| key.as_bytes().to_vec())
             .unwrap_or_default();
-        let moved = std::mem::take(&mut last.moved);
+        let advanced = std::mem::take(&mut last.advanced);
         if key == last.key {
-            for (partition, before, after) in moved {
+            for (partition, before, after) in advanced {
                 if let Some(position) = state
                     .stored
                     .positions
@@ -140,7 +143,7 @@ impl Instance {
                 }
             }
         } else {
-            (last.key, last.turn) = (key, last.turn.wrapping_add(1));
+            (last.key, last.rotation) = (key, last.rotation.wrapping_add(1));
         }
         state.confirm();
         self.auto_commit(context.scope(), &mut state).await;
@@ -152,7 +155,7 @@ impl Instance {
         &self,
         scope: Scope<'_>,
         state: &mut State,
-        turn: usize,
+        rotation: usize,
         max_bytes: usize,
     ) -> Result<Vec<(Cursor, PartitionRecords)>> {
         state.error.clone().map_or(Ok(()), Err)?;
@@ -172,7 +175,7 @@ impl Instance {
         if denied {
             return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED.into());
         }
-        self.locate(scope, state).await?;
+        self.init_positions(scope, state).await?;
         let cursor = |key: &Partition| {
             Some(Cursor {
                 topic: key.0.clone(),
@@ -181,7 +184,7 @@ impl Instance {
             })
         };
         let mut cursors: Vec<_> = state.assigned.iter().flatten().filter_map(cursor).collect();
-        let first = turn % cursors.len().max(1);
+        let first = rotation % cursors.len().max(1);
         cursors.rotate_left(first);
         let (mut available, mut failure) = (Vec::new(), None);
         for (mut found, cursor) in scope.read(&cursors, max_bytes).await.into_iter().zip(cursors) {

@@ -13,7 +13,7 @@ use super::stored::{Partition, Position, Reset};
 use crate::rest::error::{Code, Error, Result};
 
 /// Maximum number of concurrent offset lookups.
-const LOOKUPS: usize = 64;
+const MAX_CONCURRENT_LOOKUPS: usize = 64;
 
 pub(crate) struct Commit {
     pub(crate) partition: Partition,
@@ -130,7 +130,7 @@ impl Instance {
                 ..CommitPartition::default()
             }],
         }));
-        let (response, mut outcome, mut went_back) = (scope.commit(request).await, Ok(()), false);
+        let (response, mut outcome, mut moved_backwards) = (scope.commit(request).await, Ok(()), false);
         for (commit, result) in commits
             .iter()
             .zip(response.topics.iter().flat_map(|topic| &topic.partitions))
@@ -143,14 +143,14 @@ impl Instance {
                 .get_mut(&commit.partition)
                 .filter(|position| position.is_verified)
             {
-                went_back |= commit.offset < position.committed;
+                moved_backwards |= commit.offset < position.committed;
                 position.committed = commit.offset;
                 position.unconfirmed = position.unconfirmed.and(Some(commit.offset));
             }
         }
         // Save after committing backwards. Otherwise later commits could match the stored `committed` again, which would revive
         // an old seek on resume.
-        if went_back {
+        if moved_backwards {
             self.save(&state.stored).await?;
         }
         outcome
@@ -168,7 +168,7 @@ impl Instance {
 
     /// Initializes missing positions of the assigned partitions. Skips, for now, partitions without a leader or with offsets
     /// pending in a transaction.
-    pub(super) async fn locate(&self, scope: Scope<'_>, state: &mut State) -> Result<()> {
+    pub(super) async fn init_positions(&self, scope: Scope<'_>, state: &mut State) -> Result<()> {
         let missing: Vec<_> = state
             .assigned
             .iter()
@@ -180,17 +180,17 @@ impl Instance {
             return Ok(());
         }
         let (found, mut was_reset) = (Vec::from_iter(self.committed(scope, missing, true).await?), false);
-        for some in found.chunks(LOOKUPS) {
+        for chunk in found.chunks(MAX_CONCURRENT_LOOKUPS) {
             let mut lookups = Vec::new();
-            for (partition, found) in some {
-                lookups.push(self.start(
+            for (partition, found) in chunk {
+                lookups.push(self.initial_position(
                     scope,
                     partition,
                     found,
                     state.stored.positions.get(partition).copied(),
                 ));
             }
-            for (position, (partition, _)) in join_all(lookups).await.into_iter().zip(some) {
+            for (position, (partition, _)) in join_all(lookups).await.into_iter().zip(chunk) {
                 was_reset |= position.is_some_and(|position| position.committed < 0);
                 state
                     .stored
@@ -205,7 +205,7 @@ impl Instance {
         Ok(())
     }
 
-    async fn start(
+    async fn initial_position(
         &self,
         scope: Scope<'_>,
         (name, partition): &Partition,
@@ -262,8 +262,8 @@ impl Instance {
 
     /// Moves the positions to `targets` atomically.
     pub(crate) async fn seek(&self, scope: Scope<'_>, targets: Vec<(Partition, Target)>) -> Result<()> {
-        let mut state = self.settled().await?;
-        self.locate(scope, &mut state).await?;
+        let mut state = self.lock_after_rebalance().await?;
+        self.init_positions(scope, &mut state).await?;
         let (assigned, mut stored) = (
             state.assigned.as_ref().ok_or(ErrorCode::REBALANCE_IN_PROGRESS)?,
             state.stored.clone(),

@@ -134,7 +134,7 @@ pub(super) fn decode(row: &[u8]) -> serde_json::Result<(Definition, Stored)> {
 
 impl Source {
     /// Returns the manually assigned partitions; `None` for a subscription, whose partitions the group assigns.
-    pub(super) fn fixed(&self) -> Option<BTreeSet<Partition>> {
+    pub(super) fn manual_assignment(&self) -> Option<BTreeSet<Partition>> {
         match self {
             Self::None => Some(BTreeSet::new()),
             Self::Partitions(partitions) => Some(partitions.clone()),

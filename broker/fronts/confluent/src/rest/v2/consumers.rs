@@ -193,7 +193,7 @@ pub(super) async fn assign(context: Context, body: Bytes) -> Result<StatusCode> 
 
 pub(super) async fn assignment(context: Context) -> Result<Json<Value>> {
     let instance = consumer::find(&context).await?;
-    let state = instance.settled().await?;
+    let state = instance.lock_after_rebalance().await?;
     let partitions = state
         .assigned
         .iter()
@@ -239,7 +239,7 @@ pub(super) async fn commit(context: Context, body: Bytes) -> Result<Json<Value>>
         .offsets
         .map(|offsets| offsets.0.into_iter().map(commit).collect())
         .transpose()?;
-    let mut state = instance.settled().await?;
+    let mut state = instance.lock_after_rebalance().await?;
     let commits = given.unwrap_or_else(|| state.uncommitted(context.scope()));
     instance.commit(context.scope(), &mut state, commits).await?;
     Ok(Json(json!([])))
@@ -292,7 +292,14 @@ pub(super) async fn seek(context: Context, body: Bytes) -> Result<StatusCode> {
 pub(super) async fn seek_to(context: Context, body: Bytes, end: i64) -> Result<StatusCode> {
     let (instance, mut partitions) = (consumer::find(&context).await?, partitions(&body)?);
     if partitions.is_empty() {
-        partitions.extend(instance.settled().await?.assigned.clone().unwrap_or_default());
+        partitions.extend(
+            instance
+                .lock_after_rebalance()
+                .await?
+                .assigned
+                .clone()
+                .unwrap_or_default(),
+        );
     }
     let targets = partitions
         .into_iter()

@@ -16,7 +16,7 @@ pub(super) async fn brokers(context: Context) -> Json<Value> {
         .proxy
         .topics
         .streams()
-        .others()
+        .connected_peers()
         .into_iter()
         .map(|(node, _)| broker_id(node));
     Json(json!({"brokers": others.chain([context.broker_id()]).collect::<BTreeSet<_>>()}))

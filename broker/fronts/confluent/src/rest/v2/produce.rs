@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use axum::Json;
 use bytes::Bytes;
-use mainstem_core::budget::NoRoom;
+use mainstem_core::budget::ChargeError;
 use mainstem_topics::error::Refused;
 use mainstem_topics::records::Produced;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use wire_kafka::{Entry, ErrorCode};
+use wire_kafka::{ErrorCode, RecordContents};
 
 use crate::rest::error::{Code, Error, Result};
 use crate::rest::format::{self, Encoder, Format, Selector};
@@ -75,7 +75,7 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
     let mut charge = context.caller.charge();
     charge.set(records.len() * RECORD_BYTES);
     if !charge.has_room() {
-        return Err(Code::TOO_MANY.with(NoRoom::Exhausted));
+        return Err(Code::TOO_MANY.with(ChargeError::Exhausted));
     }
     let topic = context.writable_topic(Code::TOPIC_NOT_FOUND).await?;
     let (keys, values) = (encoder(&context, keys).await?, encoder(&context, values).await?);
@@ -110,7 +110,7 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
             .or(context.path.partition);
         entries.push((
             partition,
-            Entry {
+            RecordContents {
                 timestamp_ms,
                 key: key.as_deref(),
                 value: value.as_deref(),

@@ -42,15 +42,22 @@ pub(super) async fn get(context: Context) -> Reply {
 
 pub(super) async fn brokers(context: Context) -> Reply {
     let (streams, cluster) = (context.proxy.topics.streams(), Resource::cluster(&context));
-    let others = streams.others().into_iter().map(|(node, reached_at)| async move {
-        let answer = timeout(ADDRESS_TIMEOUT, streams.ask_front(node, calls::address())).await;
-        let answer = answer.ok().and_then(Result::ok).flatten().unwrap_or_default();
-        (
-            broker_id(node),
-            calls::Advertised::decode(&answer),
-            String::from(reached_at),
-        )
-    });
+    let others = streams
+        .connected_peers()
+        .into_iter()
+        .map(|(node, reached_at)| async move {
+            let response = timeout(
+                ADDRESS_TIMEOUT,
+                streams.call_frontend(node, calls::address_request()),
+            )
+            .await;
+            let response = response.ok().and_then(Result::ok).flatten().unwrap_or_default();
+            (
+                broker_id(node),
+                calls::Advertised::decode(&response),
+                String::from(reached_at),
+            )
+        });
     let mut brokers = join_all(others).await;
     brokers.push((
         context.broker_id(),

@@ -116,14 +116,15 @@ impl Group {
 
     /// The readable partitions that have a committed offset, largest lag first.
     async fn lags(&self, context: &Context) -> Result<Vec<Lag<'_>>> {
-        static NOBODY: Member = Member {
+        static NO_MEMBER: Member = Member {
             id: String::new(),
             instance: None,
             client: String::new(),
             partitions: BTreeSet::new(),
         };
         let scope = context.scope();
-        let groups = lag::of_account(&context.proxy.topics, scope.account(), Some(&context.path.group)).await;
+        let groups =
+            lag::account_lag(&context.proxy.topics, scope.account(), Some(&context.path.group)).await;
         let owners: HashMap<_, _> = self
             .members
             .iter()
@@ -143,7 +144,7 @@ impl Group {
             {
                 let (end, lag) = found.end.zip(found.lag).ok_or(ErrorCode::LEADER_NOT_AVAILABLE)?;
                 lags.push(Lag {
-                    member: owners.get(&partition).copied().unwrap_or(&NOBODY),
+                    member: owners.get(&partition).copied().unwrap_or(&NO_MEMBER),
                     partition,
                     offset: found.offset,
                     end,

@@ -12,10 +12,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::Mode;
-use super::ledger::Ledger;
 use super::response::Batch;
 use super::settle::Settlement;
 use super::source::Source;
+use super::tracker::DeliveryTracker;
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::session::registry::Registration;
@@ -71,10 +71,10 @@ pub(crate) struct Handle {
 
 impl Handle {
     /// Sends a command and waits for its reply. Returns `None` if the subscription has ended.
-    pub(crate) async fn ask<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Option<Result<T>> {
-        let (reply, answer) = oneshot::channel();
+    pub(crate) async fn request<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Option<Result<T>> {
+        let (reply, response) = oneshot::channel();
         self.commands.send(Box::new(command(reply))).await.ok()?;
-        answer.await.ok()
+        response.await.ok()
     }
 }
 
@@ -83,7 +83,7 @@ struct Subscription {
     source: Source,
     options: Options,
     reader: Option<Reader>,
-    ledger: Ledger,
+    tracker: DeliveryTracker,
     /// For a replay, the stream position of the last delivery.
     position: Option<u64>,
     is_unsubscribed: bool,
@@ -98,7 +98,7 @@ struct Subscription {
 }
 
 /// How long a new subscription waits for the request that created it.
-const FIRST_READ: Duration = Duration::from_secs(5);
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn start(call: &Call, source: Source, options: Options) -> Result<Handle> {
     let (gateway, access) = (&call.gateway, &call.clients().access);
@@ -132,14 +132,14 @@ pub(crate) fn start(call: &Call, source: Source, options: Options) -> Result<Han
         + if options.name.is_some() {
             options.keep
         } else {
-            FIRST_READ
+            FIRST_READ_TIMEOUT
         };
     let subscription = Subscription {
         token,
         source,
         options,
         reader: None,
-        ledger: Ledger::default(),
+        tracker: DeliveryTracker::default(),
         position,
         is_unsubscribed: false,
         kept_until,
@@ -160,7 +160,7 @@ impl Subscription {
         commands: mpsc::Receiver<Box<Command>>,
         registration: Registration<Handle>,
     ) {
-        let outcome = self.work(commands).await;
+        let outcome = self.event_loop(commands).await;
         drop(registration);
         let reader = self.reader.take();
         Box::pin(self.source.close(matches!(outcome, Ok(Some(_))))).await;
@@ -180,7 +180,7 @@ impl Subscription {
     }
 
     /// Runs until the subscription is closed or expires. Returns the reply channel of the `Close` command, or `None` on expiry.
-    async fn work(&mut self, mut commands: mpsc::Receiver<Box<Command>>) -> Result<Option<Reply<()>>> {
+    async fn event_loop(&mut self, mut commands: mpsc::Receiver<Box<Command>>) -> Result<Option<Reply<()>>> {
         loop {
             Box::pin(self.maintain_leases()).await?;
             let is_blocked = Box::pin(self.serve()).await?;
@@ -190,41 +190,41 @@ impl Subscription {
                 .map(|interval| self.next_progress.unwrap_or(Instant::now() + interval));
             let deadline = match &self.reader {
                 Some(reader) => (!reader.mode.is_stream).then_some(reader.deadline),
-                None if self.ledger.leased() > 0 => None,
+                None if self.tracker.leased() > 0 => None,
                 None if self.kept_until <= Instant::now() => return Ok(None),
                 None => Some(self.kept_until),
             };
             let wake = [
                 deadline,
-                self.ledger.next_expiry,
-                self.ledger.history_expiry,
+                self.tracker.next_expiry,
+                self.tracker.history_expiry,
                 self.next_progress,
             ]
             .into_iter()
             .flatten()
             .min();
-            let has_room = !self.source.inbox().is_full();
+            let has_capacity = !self.source.inbox().is_full();
             let command = tokio::select! {
                 Some(command) = commands.recv() => command,
-                received = self.source.receive(), if has_room => { received?; continue }
+                received = self.source.receive(), if has_capacity => { received?; continue }
                 () = reader_changed(self.reader.as_ref(), is_blocked) => continue,
                 () = sleep_until(wake.unwrap_or(self.kept_until)), if wake.is_some() => continue,
             };
-            if let Some(closer) = Box::pin(self.obey(*command)).await? {
-                return Ok(Some(closer));
+            if let Some(close_reply) = Box::pin(self.handle_command(*command)).await? {
+                return Ok(Some(close_reply));
             }
             self.kept_until = Instant::now() + self.options.keep;
         }
     }
 
-    async fn obey(&mut self, command: Command) -> Result<Option<Reply<()>>> {
+    async fn handle_command(&mut self, command: Command) -> Result<Option<Reply<()>>> {
         match command {
             Command::Close(reply) => return Ok(Some(reply)),
             Command::Attach(..) if self.is_unsubscribed => {}
-            Command::Attach(reader, reply) => answer(reply, self.attach(reader).await)?,
+            Command::Attach(reader, reply) => send_reply(reply, self.attach(reader).await)?,
             Command::Settle(settlements, reply) => {
-                let (verdicts, unknown) = self.ledger.settle(settlements);
-                answer(
+                let (verdicts, unknown) = self.tracker.settle(settlements);
+                send_reply(
                     reply,
                     self.source
                         .settle(&verdicts)
@@ -240,7 +240,7 @@ impl Subscription {
                 match job(client).await {
                     // A refusal leaves the session connected.
                     Err(error) if error.status < 500 => drop(reply.send(Err(error))),
-                    outcome => answer(reply, outcome)?,
+                    outcome => send_reply(reply, outcome)?,
                 }
             }
         }
@@ -249,16 +249,16 @@ impl Subscription {
 
     async fn maintain_leases(&mut self) -> Result<()> {
         let now = Instant::now();
-        self.source.settle(&self.ledger.expire(now)).await?;
+        self.source.settle(&self.tracker.expire(now)).await?;
         if let (Some(_), Source::Stream(pull)) = (self.next_progress.take_if(|at| *at <= now), &self.source) {
-            pull.keep_unsettled().await?;
+            pull.extend_ack_wait().await?;
         }
         Ok(())
     }
 }
 
 /// Sends `outcome` as the reply and propagates its error, which ends the subscription.
-fn answer<T>(reply: Reply<T>, outcome: Result<T>) -> Result<()> {
+fn send_reply<T>(reply: Reply<T>, outcome: Result<T>) -> Result<()> {
     let error = outcome.as_ref().err().cloned();
     let _ = reply.send(outcome);
     error.map_or(Ok(()), Err)

@@ -9,9 +9,9 @@ use mainstem_core::auth::Principal;
 use tokio::time::Instant;
 
 use super::{Options, Reader, Subscription};
-use crate::consume::ledger::{Delivery, Lease};
 use crate::consume::response::Batch;
 use crate::consume::source::{self, Source};
+use crate::consume::tracker::{Delivery, Lease};
 use crate::consume::{AckMode, Mode};
 use crate::error::{Error, Result};
 
@@ -26,7 +26,7 @@ impl Subscription {
     pub(super) async fn attach(&mut self, mut reader: Reader) -> Result<Option<String>> {
         self.source.resume(reader.mode.max).await?;
         reader.deadline = Instant::now() + reader.mode.wait.max(self.options.latency);
-        let cursor = self.cursor(reader.after.unwrap_or(self.ledger.last));
+        let cursor = self.cursor(reader.after.unwrap_or(self.tracker.last));
         self.reader = Some(reader);
         Ok(cursor)
     }
@@ -61,7 +61,7 @@ impl Subscription {
         let (mut missed, has_gap) = reader
             .after
             .take()
-            .map(|seen| self.ledger.after(seen))
+            .map(|seen| self.tracker.after(seen))
             .unwrap_or_default();
         reader.has_gap |= has_gap | self.source.inbox().take_gap();
         if missed.is_empty() && !self.is_due().await? {
@@ -72,7 +72,7 @@ impl Subscription {
             self.stop_source().await?;
         }
         let (deliveries, acks) = if missed.is_empty() {
-            self.take(mode)?
+            self.take_batch(mode)?
         } else {
             (missed, Vec::new())
         };
@@ -87,13 +87,16 @@ impl Subscription {
     }
 
     /// Returns how many more messages the reader can accept.
-    fn room(&self, mode: Mode) -> usize {
-        usize::from(mode.max).saturating_sub(if mode.is_stream { self.ledger.leased() } else { 0 })
+    fn reader_capacity(&self, mode: Mode) -> usize {
+        usize::from(mode.max).saturating_sub(if mode.is_stream { self.tracker.leased() } else { 0 })
     }
 
     /// Pulls more messages if the source is a stream, and decides whether to send a batch now.
     async fn is_due(&mut self) -> Result<bool> {
-        let room = self.reader.as_ref().map_or(0, |reader| self.room(reader.mode));
+        let capacity = self
+            .reader
+            .as_ref()
+            .map_or(0, |reader| self.reader_capacity(reader.mode));
         let Some(reader) = &mut self.reader else {
             return Ok(false);
         };
@@ -105,8 +108,8 @@ impl Subscription {
         if let Source::Stream(pull) = &mut self.source
             && !is_full
         {
-            pull.demand(
-                room.saturating_sub(unread),
+            pull.request_messages(
+                capacity.saturating_sub(unread),
                 reader.mode.is_stream || unread == 0 && now < reader.deadline,
             )
             .await?;
@@ -115,17 +118,18 @@ impl Subscription {
             reader.deadline = reader.deadline.min(now + LINGER);
         }
         Ok(match reader.mode.is_stream {
-            true => reader.has_gap || unread.min(room) > 0,
-            false => unread >= room || is_full || now >= reader.deadline,
+            true => reader.has_gap || unread.min(capacity) > 0,
+            false => unread >= capacity || is_full || now >= reader.deadline,
         })
     }
 
     /// Returns the next batch, and the automatic acknowledgements for it.
-    fn take(&mut self, mode: Mode) -> Result<(Vec<Delivery>, Verdicts)> {
-        let (mut deliveries, mut acks, mut bytes, room) = (Vec::new(), Vec::new(), 0, self.room(mode));
+    fn take_batch(&mut self, mode: Mode) -> Result<(Vec<Delivery>, Verdicts)> {
+        let (mut deliveries, mut acks, mut bytes, capacity) =
+            (Vec::new(), Vec::new(), 0, self.reader_capacity(mode));
         let takes_all_live = self.is_unsubscribed && self.options.is_shared;
         while let Some(message) = self.source.inbox().pop_if(|next| {
-            deliveries.len() < room && bytes < buffer_limit() || takes_all_live && next.tag.is_none()
+            deliveries.len() < capacity && bytes < buffer_limit() || takes_all_live && next.tag.is_none()
         }) {
             if !self.is_still_permitted(&message)? {
                 continue;
@@ -142,10 +146,10 @@ impl Subscription {
                 is_cumulative: mode.ack == AckMode::Client,
             };
             let lease = message.tag.filter(|_| !is_auto).map(lease);
-            deliveries.push(self.ledger.add(message, lease));
+            deliveries.push(self.tracker.add(message, lease));
         }
         if self.is_resumable(mode) && !self.options.is_replay {
-            self.ledger.remember(&deliveries, self.options.keep);
+            self.tracker.add_to_history(&deliveries, self.options.keep);
         }
         Ok((deliveries, acks))
     }
@@ -159,7 +163,7 @@ impl Subscription {
             return;
         };
         let cursor = self
-            .cursor(deliveries.last().map_or(self.ledger.last, |last| last.number))
+            .cursor(deliveries.last().map_or(self.tracker.last, |last| last.number))
             .filter(|_| self.is_resumable(reader.mode));
         let batch = Batch {
             token: (!self.options.is_replay).then_some(self.token),
@@ -191,7 +195,7 @@ impl Subscription {
         let generation = self.access.generation();
         if std::mem::replace(&mut self.generation, generation) != generation {
             self.principal = self.access.renew(&self.principal)?;
-            self.ledger
+            self.tracker
                 .retain(|message| permits(&self.principal, &self.options, message));
             self.unchecked = Some(self.source.inbox().count());
         }

@@ -3,27 +3,27 @@
 use std::time::Duration;
 
 /// The averaging windows in minutes, with their names in `$SYS` topics.
-pub(super) const SPANS: [(f64, &str); 3] = [(1.0, "1min"), (5.0, "5min"), (15.0, "15min")];
+pub(super) const WINDOWS: [(f64, &str); 3] = [(1.0, "1min"), (5.0, "5min"), (15.0, "15min")];
 
 /// A counter's last value and its average rates.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Load {
     count: u64,
-    pub(super) a_minute: [f64; 3],
+    pub(super) per_minute: [f64; 3],
 }
 
 impl Load {
     /// Updates the averages with the counter's value, `elapsed` after the previous update. Samples are weighted by time, so the
     /// update frequency does not matter.
-    pub(super) fn update(&mut self, count: u64, since: Duration) {
-        let minutes = since.as_secs_f64() / 60.0;
+    pub(super) fn update(&mut self, count: u64, elapsed: Duration) {
+        let minutes = elapsed.as_secs_f64() / 60.0;
         if minutes <= 0.0 {
             return;
         }
-        let now = count.saturating_sub(self.count) as f64 / minutes;
+        let rate = count.saturating_sub(self.count) as f64 / minutes;
         self.count = count;
-        for (average, (span, _)) in self.a_minute.iter_mut().zip(SPANS) {
-            *average = now + (-minutes / span).exp() * (*average - now);
+        for (average, (window, _)) in self.per_minute.iter_mut().zip(WINDOWS) {
+            *average = rate + (-minutes / window).exp() * (*average - rate);
         }
     }
 }
@@ -33,21 +33,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_average_of_an_even_load_is_the_load() {
+    fn constant_rate_averages_to_that_rate() {
         let (mut often, mut seldom) = (Load::default(), Load::default());
         for minute in 1..=60 {
             often.update(minute * 100, Duration::from_secs(60));
         }
         seldom.update(6_000, Duration::from_secs(3_600));
         for load in [often, seldom] {
-            for average in load.a_minute {
+            for average in load.per_minute {
                 assert!((90.0..100.1).contains(&average), "{load:?}");
             }
         }
         // The traffic stops.
         seldom.update(6_000, Duration::from_secs(600));
         assert!(
-            seldom.a_minute[0] < 0.1 && seldom.a_minute[2] > 40.0,
+            seldom.per_minute[0] < 0.1 && seldom.per_minute[2] > 40.0,
             "{seldom:?}"
         );
     }

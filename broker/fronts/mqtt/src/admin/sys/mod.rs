@@ -23,80 +23,89 @@ use wire_mqtt::QoS;
 
 use self::values::Loads;
 use crate::connection::{Connection, Local, WithClient};
-use crate::consume::message::Way;
+use crate::consume::message::DeliveryOptions;
 use crate::consume::outbox;
 use crate::front::Front;
 
 const PREFIX: &[u8] = b"$SYS.";
 /// Interval for rechecking `sys_interval_ms` while it is 0, since a reload can change it.
-const OFF: Duration = Duration::from_secs(1);
+const DISABLED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two samples, because each one iterates over all clients.
-const SHORTEST_MS: u64 = 100;
+const MIN_INTERVAL_MS: u64 = 100;
 
 /// Node-wide state of the `$SYS` topics.
-pub(crate) struct Sys {
+pub(crate) struct SysTopics {
     start: Instant,
     /// Whether there is, or recently was, a subscriber.
-    is_watched: AtomicBool,
+    has_subscribers: AtomicBool,
     loads: Mutex<Loads>,
     /// The most recent sample and its time.
-    said: tokio::sync::Mutex<Option<(Instant, Arc<[Message]>)>>,
+    last_sample: tokio::sync::Mutex<Option<(Instant, Arc<[Message]>)>>,
 }
 
-impl Default for Sys {
+impl Default for SysTopics {
     fn default() -> Self {
         let start = Instant::now();
         Self {
             start,
-            is_watched: AtomicBool::new(false),
+            has_subscribers: AtomicBool::new(false),
             loads: Mutex::new(Loads::new(start)),
-            said: Default::default(),
+            last_sample: Default::default(),
         }
     }
 }
 
-impl Sys {
-    fn loads<R>(&self, look: impl FnOnce(&mut Loads) -> R) -> R {
-        look(&mut self.loads.lock())
+impl SysTopics {
+    fn loads<R>(&self, access: impl FnOnce(&mut Loads) -> R) -> R {
+        access(&mut self.loads.lock())
     }
 }
 
 /// Subscriptions, each as its subject filters and options.
-type Wanted = [(Vec<Vec<u8>>, Options)];
+type SubscriptionList = [(Vec<Vec<u8>>, Options)];
 
 /// A worker's connections that subscribe to `$SYS` topics.
-pub(crate) type Watchers = RefCell<HashSet<u64>>;
+pub(crate) type SysSubscribers = RefCell<HashSet<u64>>;
 
 /// Registers the connection if the new subscription covers `$SYS` topics.
 #[inline]
-pub(crate) fn subscribed(connection: &Connection, conn: &Rc<Conn>, subjects: &Subjects) {
-    let is_watched = |filter: &Vec<u8>| filter.starts_with(PREFIX);
-    if subjects.group.is_none() && subjects.filters.iter().any(is_watched) {
-        connection.local.own.watchers.borrow_mut().insert(conn.id());
+pub(crate) fn on_subscribe(connection: &Connection, conn: &Rc<Conn>, subjects: &Subjects) {
+    let is_sys_filter = |filter: &Vec<u8>| filter.starts_with(PREFIX);
+    if subjects.group.is_none() && subjects.filters.iter().any(is_sys_filter) {
+        connection
+            .local
+            .state
+            .sys_subscribers
+            .borrow_mut()
+            .insert(conn.id());
         connection
             .local
             .front
             .sys
-            .is_watched
+            .has_subscribers
             .store(true, Ordering::Relaxed);
     }
 }
 
 /// Sends the current values to a new subscriber, like retained messages. Periodic updates come from [`run`].
-pub(crate) fn greet(connection: &Connection, wanted: &Wanted) {
-    let mut filters = wanted.iter().flat_map(|(filters, _)| filters);
+pub(crate) fn send_initial_values(connection: &Connection, subscriptions: &SubscriptionList) {
+    let mut filters = subscriptions.iter().flat_map(|(filters, _)| filters);
     let front = &connection.local.front;
     let is_off = front.config.load().sys_interval_ms == 0;
     if is_off || !filters.any(|filter| filter.starts_with(PREFIX)) {
         return;
     }
     let Some(conn) = connection.conn() else { return };
-    let (front, local, wanted) = (Arc::clone(front), Rc::clone(&connection.local), wanted.to_vec());
+    let (front, local, subscriptions) = (
+        Arc::clone(front),
+        Rc::clone(&connection.local),
+        subscriptions.to_vec(),
+    );
     tokio::task::spawn_local(async move {
-        let messages = messages(&front).await;
+        let messages = current_messages(&front).await;
         if let Some(pair) = local.pair(conn.id()) {
             for message in messages.iter() {
-                give(&pair.connection, &pair.conn, message, &wanted, true);
+                deliver(&pair.connection, &pair.conn, message, &subscriptions, true);
             }
             local.worker.finish_batch();
         }
@@ -111,41 +120,44 @@ pub(crate) async fn run(front: Weak<Front>) {
             None => return,
         };
         if interval_ms == 0 {
-            tokio::time::sleep(OFF).await;
+            tokio::time::sleep(DISABLED_POLL_INTERVAL).await;
             continue;
         }
-        tokio::time::sleep(Duration::from_millis(interval_ms.max(SHORTEST_MS))).await;
+        tokio::time::sleep(Duration::from_millis(interval_ms.max(MIN_INTERVAL_MS))).await;
         let Some(front) = front.upgrade() else { return };
-        if !front.sys.is_watched.swap(false, Ordering::Relaxed) {
+        if !front.sys.has_subscribers.swap(false, Ordering::Relaxed) {
             continue;
         }
-        let messages = messages(&front).await;
-        let told = front.node.ask_all(move |_| tell(&messages)).await;
-        if told.into_iter().any(|is_watched| is_watched) {
-            front.sys.is_watched.store(true, Ordering::Relaxed);
+        let messages = current_messages(&front).await;
+        let results = front
+            .node
+            .query_workers(move |_| deliver_on_worker(&messages))
+            .await;
+        if results.into_iter().any(|has_subscribers| has_subscribers) {
+            front.sys.has_subscribers.store(true, Ordering::Relaxed);
         }
     }
 }
 
 /// Returns the current values. Concurrent callers share one sample, because sampling iterates over all clients.
-async fn messages(front: &Front) -> Arc<[Message]> {
-    let asked = Instant::now();
-    let mut said = front.sys.said.lock().await;
-    if let Some((at, messages)) = &*said {
-        if *at >= asked {
+async fn current_messages(front: &Front) -> Arc<[Message]> {
+    let requested_at = Instant::now();
+    let mut last_sample = front.sys.last_sample.lock().await;
+    if let Some((at, messages)) = &*last_sample {
+        if *at >= requested_at {
             return Arc::clone(messages);
         }
-        tokio::time::sleep(Duration::from_millis(SHORTEST_MS).saturating_sub(at.elapsed())).await;
+        tokio::time::sleep(Duration::from_millis(MIN_INTERVAL_MS).saturating_sub(at.elapsed())).await;
     }
     let at = Instant::now();
-    let messages = look_up(front).await;
-    *said = Some((at, Arc::clone(&messages)));
+    let messages = sample(front).await;
+    *last_sample = Some((at, Arc::clone(&messages)));
     messages
 }
 
 /// Samples the values and wraps them as retained messages.
-async fn look_up(front: &Front) -> Arc<[Message]> {
-    let values = values::now(front).await.into_iter();
+async fn sample(front: &Front) -> Arc<[Message]> {
+    let values = values::sample(front).await.into_iter();
     let message = |(topic, value): (String, String)| {
         let mut subject = Vec::new();
         address::to_subject(topic.as_bytes(), &mut subject);
@@ -164,59 +176,65 @@ async fn look_up(front: &Front) -> Arc<[Message]> {
 }
 
 /// Delivers the messages to this worker's subscribers. Returns whether there are any.
-fn tell(messages: &[Message]) -> bool {
+fn deliver_on_worker(messages: &[Message]) -> bool {
     let Some(local) = Local::current() else {
         return false;
     };
-    let mut watchers = local.own.watchers.take();
-    watchers.retain(|conn| {
+    let mut subscribers = local.state.sys_subscribers.take();
+    subscribers.retain(|conn| {
         let Some(pair) = local.pair(*conn) else {
             return false;
         };
-        let of_client = pair.connection.with_client(|client| {
-            let its = client.subscriptions.iter();
-            let its = its.filter_map(|(filter, options)| Some((options.subjects(filter)?, *options)));
-            let watched = its.filter(|(subjects, _)| {
+        let client_subscriptions = pair.connection.with_client(|client| {
+            let all = client.subscriptions.iter();
+            let all = all.filter_map(|(filter, options)| Some((options.subjects(filter)?, *options)));
+            let sys_subscriptions = all.filter(|(subjects, _)| {
                 subjects.group.is_none() && subjects.filters.iter().any(|filter| filter.starts_with(PREFIX))
             });
-            watched
+            sys_subscriptions
                 .map(|(subjects, options)| (subjects.filters, options))
                 .collect::<Vec<_>>()
         });
-        let wanted = of_client.unwrap_or_default();
+        let subscriptions = client_subscriptions.unwrap_or_default();
         for message in messages {
-            give(&pair.connection, &pair.conn, message, &wanted, false);
+            deliver(&pair.connection, &pair.conn, message, &subscriptions, false);
         }
-        !wanted.is_empty()
+        !subscriptions.is_empty()
     });
-    let is_watched = !watchers.is_empty();
-    local.own.watchers.borrow_mut().extend(watchers);
-    is_watched
+    let has_subscribers = !subscribers.is_empty();
+    local.state.sys_subscribers.borrow_mut().extend(subscribers);
+    has_subscribers
 }
 
 /// Writes a message to a client if it matches one of `subscriptions` and is permitted. `is_new` marks the initial delivery after
 /// subscribing.
-fn give(connection: &Connection, conn: &Rc<Conn>, message: &Message, wanted: &Wanted, is_new: bool) {
+fn deliver(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    message: &Message,
+    subscriptions: &SubscriptionList,
+    is_new: bool,
+) {
     let matches = |(filters, _): &&(Vec<Vec<u8>>, Options)| {
         filters
             .iter()
             .any(|filter| subject::is_subset(&message.subject, filter))
     };
-    let its: Vec<Options> = wanted
+    let matching: Vec<Options> = subscriptions
         .iter()
         .filter(matches)
         .map(|(_, options)| *options)
         .collect();
-    if its.is_empty() {
+    if matching.is_empty() {
         return;
     }
-    let ids = its.iter().map(|options| options.subscription_id);
-    let way = Way {
+    let ids = matching.iter().map(|options| options.subscription_id);
+    let delivery = DeliveryOptions {
         qos: QoS::AtMostOnce,
-        retain: is_new || its.iter().any(|options| options.retain_as_published),
+        retain: is_new || matching.iter().any(|options| options.retain_as_published),
         subscription_ids: ids.filter(|id| *id != 0).collect(),
         share: None,
         group: None,
     };
-    outbox::write(connection, conn, message, &way, 0, false);
+    outbox::write(connection, conn, message, &delivery, 0, false);
 }

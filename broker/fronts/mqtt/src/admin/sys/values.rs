@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::load::{Load, SPANS};
-use crate::admin::summary::{self, Held, Here};
+use super::load::{Load, WINDOWS};
+use crate::admin::summary::{self, ClientTotals, StoredTotals};
 use crate::front::{Counts, Front};
 
 const PREFIX: &str = "$SYS/broker/";
 /// Minimum time between two updates of the averages.
-const LOOK: Duration = Duration::from_secs(1);
+const MIN_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The moving averages of the counters in [`LOADS`], and the time of their last update.
 #[derive(Clone, Copy, Debug)]
@@ -37,13 +37,13 @@ impl Loads {
         }
     }
 
-    fn update(&mut self, now: Instant, here: &Here, dropped: u64, connections: u64) {
+    fn update(&mut self, now: Instant, clients: &ClientTotals, dropped: u64, connections: u64) {
         let since = now.saturating_duration_since(self.at);
-        if since < LOOK {
+        if since < MIN_UPDATE_INTERVAL {
             return;
         }
         self.at = now;
-        let traffic = &here.traffic;
+        let traffic = &clients.traffic;
         let counts = [
             traffic.packets_in,
             traffic.packets_out,
@@ -61,13 +61,16 @@ impl Loads {
 }
 
 /// Samples all topics and their current values.
-pub(super) async fn now(front: &Front) -> Vec<(String, String)> {
-    let (here, held) = (summary::here(front).await, summary::held(front).await);
+pub(super) async fn sample(front: &Front) -> Vec<(String, String)> {
+    let (clients, stored) = (
+        summary::client_totals(front).await,
+        summary::stored_totals(front).await,
+    );
     let counts = &front.counts;
     let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let dropped = read(&counts.dropped) + read(&counts.expired);
     let loads = front.sys.loads(|loads| {
-        loads.update(Instant::now(), &here, dropped, read(&counts.connections));
+        loads.update(Instant::now(), &clients, dropped, read(&counts.connections));
         *loads
     });
     let mut all = vec![
@@ -80,14 +83,14 @@ pub(super) async fn now(front: &Front) -> Vec<(String, String)> {
             format!("{} seconds", front.sys.start.elapsed().as_secs()),
         ),
     ];
-    let numbers = numbers(&here, &held, counts, dropped);
+    let numbers = numbers(&clients, &stored, counts, dropped);
     all.extend(
         numbers
             .into_iter()
             .map(|(topic, number)| (topic.to_owned(), number.to_string())),
     );
     for (name, load) in LOADS.iter().zip(&loads.loads) {
-        for (average, (_, span)) in load.a_minute.iter().zip(SPANS) {
+        for (average, (_, span)) in load.per_minute.iter().zip(WINDOWS) {
             all.push((format!("load/{name}/{span}"), format!("{average:.2}")));
         }
     }
@@ -97,33 +100,38 @@ pub(super) async fn now(front: &Front) -> Vec<(String, String)> {
         .collect()
 }
 
-fn numbers(here: &Here, held: &Held, counts: &Counts, dropped: u64) -> Vec<(&'static str, u64)> {
-    let (traffic, connected) = (&here.traffic, here.connected());
-    let most = counts
-        .most_clients
+fn numbers(
+    clients: &ClientTotals,
+    stored: &StoredTotals,
+    counts: &Counts,
+    dropped: u64,
+) -> Vec<(&'static str, u64)> {
+    let (traffic, connected) = (&clients.traffic, clients.connected());
+    let max_clients = counts
+        .peak_clients
         .fetch_max(connected, Ordering::Relaxed)
         .max(connected);
     vec![
         ("clients/connected", connected),
         ("clients/active", connected),
-        ("clients/disconnected", held.away),
-        ("clients/inactive", held.away),
-        ("clients/total", connected + held.away),
-        ("clients/maximum", most),
-        ("clients/expired", held.expired),
+        ("clients/disconnected", stored.offline),
+        ("clients/inactive", stored.offline),
+        ("clients/total", connected + stored.offline),
+        ("clients/maximum", max_clients),
+        ("clients/expired", stored.expired),
         ("messages/received", traffic.packets_in),
         ("messages/sent", traffic.packets_out),
-        ("messages/stored", held.messages),
-        ("messages/inflight", here.inflight),
-        ("store/messages/count", held.messages),
-        ("store/messages/bytes", held.message_bytes),
+        ("messages/stored", stored.messages),
+        ("messages/inflight", clients.inflight),
+        ("store/messages/count", stored.messages),
+        ("store/messages/bytes", stored.message_bytes),
         ("publish/messages/received", traffic.publishes_in),
         ("publish/messages/sent", traffic.publishes_out),
         ("publish/messages/dropped", dropped),
         ("bytes/received", traffic.bytes_in),
         ("bytes/sent", traffic.bytes_out),
-        ("retained messages/count", held.retained),
-        ("subscriptions/count", here.subscriptions),
-        ("shared_subscriptions/count", here.shared),
+        ("retained messages/count", stored.retained),
+        ("subscriptions/count", clients.subscriptions),
+        ("shared_subscriptions/count", clients.shared),
     ]
 }

@@ -26,33 +26,33 @@ pub(crate) use packet::version_name;
 pub(crate) use run::{Traces, begin};
 
 /// Bytes captured per packet, without and with payloads.
-const HEAD_BYTES: usize = 1 << 10;
-const PAYLOAD_BYTES: usize = 16 << 10;
+const CAPTURE_BYTES: usize = 1 << 10;
+const CAPTURE_BYTES_WITH_PAYLOAD: usize = 16 << 10;
 /// Maximum number of packets buffered for a connection until its account is known.
-const HELD: usize = 16;
+const MAX_BUFFERED_PACKETS: usize = 16;
 
 /// An active trace of one client ID.
-pub(crate) struct Watch {
+pub(crate) struct ClientTrace {
     /// Unique among this node's traces.
-    number: u64,
+    id: u64,
     client_id: Box<str>,
     /// Restricts the trace to one account.
     account: Option<AccountId>,
     with_payload: bool,
-    seen: mpsc::Sender<Seen>,
+    events: mpsc::Sender<CapturedEvent>,
     /// Number of events dropped because the queue was full.
-    lost: AtomicU64,
+    dropped: AtomicU64,
 }
 
 /// A packet or close captured on a traced connection.
-struct Seen {
+struct CapturedEvent {
     at: SystemTime,
     conn: u64,
     peer: SocketAddr,
-    what: What,
+    kind: CapturedKind,
 }
 
-enum What {
+enum CapturedKind {
     Packet {
         is_from_client: bool,
         version: Version,
@@ -62,73 +62,73 @@ enum What {
     Closed(Box<str>),
 }
 
-impl Watch {
-    fn tell(&self, seen: Seen) {
-        if self.seen.try_send(seen).is_err() {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+impl ClientTrace {
+    fn record(&self, events: CapturedEvent) {
+        if self.events.try_send(events).is_err() {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    fn is_about(&self, account: AccountId, client_id: &str) -> bool {
+    fn matches(&self, account: AccountId, client_id: &str) -> bool {
         *self.client_id == *client_id && self.account.is_none_or(|only| only == account)
     }
 
-    fn most(&self) -> usize {
+    fn capture_limit(&self) -> usize {
         match self.with_payload {
-            true => PAYLOAD_BYTES,
-            false => HEAD_BYTES,
+            true => CAPTURE_BYTES_WITH_PAYLOAD,
+            false => CAPTURE_BYTES,
         }
     }
 }
 
 /// Captures the packets of one connection for one trace.
-struct Spy {
-    watch: Arc<Watch>,
+struct ConnectionTracer {
+    trace: Arc<ClientTrace>,
     conn: u64,
     peer: SocketAddr,
     version: Version,
     from_client: Splitter,
     to_client: Splitter,
     /// Events captured before the connection's account is known.
-    held: Option<Vec<Seen>>,
+    buffered: Option<Vec<CapturedEvent>>,
 }
 
-impl Spy {
-    fn new(watch: &Arc<Watch>, (conn, peer): (u64, SocketAddr), version: Version) -> Self {
+impl ConnectionTracer {
+    fn new(trace: &Arc<ClientTrace>, (conn, peer): (u64, SocketAddr), version: Version) -> Self {
         Self {
-            watch: Arc::clone(watch),
+            trace: Arc::clone(trace),
             conn,
             peer,
             version,
             from_client: Splitter::default(),
             to_client: Splitter::default(),
-            held: None,
+            buffered: None,
         }
     }
 
     fn feed(&mut self, bytes: &[u8], is_from_client: bool) {
-        let (splitter, held) = match is_from_client {
-            true => (&mut self.from_client, &mut self.held),
-            false => (&mut self.to_client, &mut self.held),
+        let (splitter, buffered) = match is_from_client {
+            true => (&mut self.from_client, &mut self.buffered),
+            false => (&mut self.to_client, &mut self.buffered),
         };
-        let (watch, conn, peer, version) = (&self.watch, self.conn, self.peer, self.version);
-        splitter.feed(bytes, watch.most(), |head, bytes| {
-            let what = What::Packet {
+        let (trace, conn, peer, version) = (&self.trace, self.conn, self.peer, self.version);
+        splitter.feed(bytes, trace.capture_limit(), |head, bytes| {
+            let kind = CapturedKind::Packet {
                 is_from_client,
                 version,
                 head: head.into(),
                 bytes,
             };
-            let seen = Seen {
+            let event = CapturedEvent {
                 at: SystemTime::now(),
                 conn,
                 peer,
-                what,
+                kind,
             };
-            match held {
-                Some(held) if held.len() < HELD => held.push(seen),
+            match buffered {
+                Some(buffered) if buffered.len() < MAX_BUFFERED_PACKETS => buffered.push(event),
                 Some(_) => {}
-                None => watch.tell(seen),
+                None => trace.record(event),
             }
         });
     }
@@ -136,106 +136,106 @@ impl Spy {
 
 /// The active traces and traced connections of one worker.
 #[derive(Default)]
-pub(crate) struct Spies {
-    is_on: Cell<bool>,
-    watches: RefCell<Vec<Arc<Watch>>>,
-    spies: RefCell<Vec<Spy>>,
+pub(crate) struct WorkerTraces {
+    is_active: Cell<bool>,
+    traces: RefCell<Vec<Arc<ClientTrace>>>,
+    tracers: RefCell<Vec<ConnectionTracer>>,
 }
 
-impl Spies {
+impl WorkerTraces {
     #[inline]
-    pub(crate) fn are_on(&self) -> bool {
-        self.is_on.get()
+    pub(crate) fn any_active(&self) -> bool {
+        self.is_active.get()
     }
 
-    fn begin(&self, local: &Local, watch: &Arc<Watch>) {
-        self.watches.borrow_mut().push(Arc::clone(watch));
-        self.is_on.set(true);
-        let clients = local.own.clients.borrow();
+    fn begin(&self, local: &Local, trace: &Arc<ClientTrace>) {
+        self.traces.borrow_mut().push(Arc::clone(trace));
+        self.is_active.set(true);
+        let clients = local.state.clients.borrow();
         let found = clients
             .iter()
-            .filter(|((account, id), _)| watch.is_about(*account, id));
+            .filter(|((account, id), _)| trace.matches(*account, id));
         for pair in found.filter_map(|(_, conn)| local.pair(*conn)) {
             let version = pair.connection.with_client(|client| client.version);
-            let place = (pair.conn.id(), pair.connection.facts.peer);
+            let endpoint = (pair.conn.id(), pair.connection.info.peer);
             if let Some(version) = version {
-                let mut spy = Spy::new(watch, place, version);
+                let mut tracer = ConnectionTracer::new(trace, endpoint, version);
                 // Skip the pending output, whose first packet may be partly written already.
-                spy.to_client = Splitter::after(pair.conn.pending_bytes());
-                self.spies.borrow_mut().push(spy);
+                tracer.to_client = Splitter::skipping(pair.conn.pending_bytes());
+                self.tracers.borrow_mut().push(tracer);
             }
         }
     }
 
-    fn end(&self, number: u64) {
-        self.spies.borrow_mut().retain(|spy| spy.watch.number != number);
-        let mut watches = self.watches.borrow_mut();
-        watches.retain(|watch| watch.number != number);
-        self.is_on.set(!watches.is_empty());
+    fn end(&self, id: u64) {
+        self.tracers.borrow_mut().retain(|tracer| tracer.trace.id != id);
+        let mut traces = self.traces.borrow_mut();
+        traces.retain(|trace| trace.id != id);
+        self.is_active.set(!traces.is_empty());
     }
 
     /// Captures bytes that were read and processed.
     #[cold]
-    pub(crate) fn took(&self, connection: &Connection, conn: u64, bytes: &[u8]) {
-        let mut spies = self.spies.borrow_mut();
+    pub(crate) fn on_read(&self, connection: &Connection, conn: u64, bytes: &[u8]) {
+        let mut tracers = self.tracers.borrow_mut();
         // A new connection can be matched to a trace only by the client ID in its CONNECT.
-        if !spies.iter().any(|spy| spy.conn == conn)
+        if !tracers.iter().any(|tracer| tracer.conn == conn)
             && let Ok(Parsed::Packet(Packet::Connect(connect), _)) = parse(bytes, None, usize::MAX)
         {
-            let watches = self.watches.borrow();
-            let wanted = watches
+            let traces = self.traces.borrow();
+            let matching = traces
                 .iter()
-                .filter(|watch| *watch.client_id == *connect.client_id);
-            spies.extend(wanted.map(|watch| {
-                let mut spy = Spy::new(watch, (conn, connection.facts.peer), connect.version);
-                spy.held = Some(Vec::new());
-                spy
+                .filter(|trace| *trace.client_id == *connect.client_id);
+            tracers.extend(matching.map(|trace| {
+                let mut tracer = ConnectionTracer::new(trace, (conn, connection.info.peer), connect.version);
+                tracer.buffered = Some(Vec::new());
+                tracer
             }));
         }
-        let its = spies.iter_mut().filter(|spy| spy.conn == conn);
-        its.for_each(|spy| spy.feed(bytes, true));
+        let connection_tracers = tracers.iter_mut().filter(|tracer| tracer.conn == conn);
+        connection_tracers.for_each(|tracer| tracer.feed(bytes, true));
     }
 
     /// Captures the first `count` bytes of `slices`, which were written.
     #[cold]
-    pub(crate) fn gave(&self, connection: &Connection, slices: &[IoSlice<'_>], mut count: usize) {
+    pub(crate) fn on_write(&self, connection: &Connection, slices: &[IoSlice<'_>], mut count: usize) {
         let Some(conn) = connection.conn() else { return };
-        let mut spies = self.spies.borrow_mut();
+        let mut tracers = self.tracers.borrow_mut();
         // By the first write, authentication has either set the account or failed.
-        spies.retain_mut(|spy| {
-            let is_its = spy.watch.account.is_none_or(|only| only == conn.account());
-            if spy.conn != conn.id() || spy.held.is_none() {
+        tracers.retain_mut(|tracer| {
+            let is_in_account = tracer.trace.account.is_none_or(|only| only == conn.account());
+            if tracer.conn != conn.id() || tracer.buffered.is_none() {
                 return true;
             }
-            let held = spy.held.take().unwrap_or_default();
-            if is_its {
-                held.into_iter().for_each(|seen| spy.watch.tell(seen));
+            let buffered = tracer.buffered.take().unwrap_or_default();
+            if is_in_account {
+                buffered.into_iter().for_each(|event| tracer.trace.record(event));
             }
-            is_its
+            is_in_account
         });
         for slice in slices {
             let written = &slice[..slice.len().min(count)];
             count -= written.len();
-            let its = spies.iter_mut().filter(|spy| spy.conn == conn.id());
-            its.for_each(|spy| spy.feed(written, false));
+            let connection_tracers = tracers.iter_mut().filter(|tracer| tracer.conn == conn.id());
+            connection_tracers.for_each(|tracer| tracer.feed(written, false));
         }
     }
 
     /// Records the close and stops tracing the connection.
-    pub(crate) fn closed(&self, conn: u64, why: &str) {
-        if !self.are_on() {
+    pub(crate) fn on_close(&self, conn: u64, reason: &str) {
+        if !self.any_active() {
             return;
         }
-        self.spies.borrow_mut().retain(|spy| {
-            if spy.conn == conn && spy.held.is_none() {
-                spy.watch.tell(Seen {
+        self.tracers.borrow_mut().retain(|tracer| {
+            if tracer.conn == conn && tracer.buffered.is_none() {
+                tracer.trace.record(CapturedEvent {
                     at: SystemTime::now(),
                     conn,
-                    peer: spy.peer,
-                    what: What::Closed(why.into()),
+                    peer: tracer.peer,
+                    kind: CapturedKind::Closed(reason.into()),
                 });
             }
-            spy.conn != conn
+            tracer.conn != conn
         });
     }
 }

@@ -7,7 +7,7 @@ use super::reader::{Reader, id};
 
 /// The decoded fields of a packet. Those it does not have are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(super) struct Said {
+pub(super) struct PacketInfo {
     /// The packet type, such as `PUBLISH`.
     pub(super) packet: &'static str,
     /// Total length, including the fixed header.
@@ -62,11 +62,11 @@ struct Connect {
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes it so")]
-fn is_false(is: &bool) -> bool {
-    !is
+fn is_false(value: &bool) -> bool {
+    !value
 }
 
-const NAMES: [&str; 16] = [
+const PACKET_NAMES: [&str; 16] = [
     "?",
     "CONNECT",
     "CONNACK",
@@ -94,23 +94,23 @@ pub(crate) fn version_name(version: Version) -> &'static str {
 }
 
 /// Decodes a packet of length `bytes`, given its captured prefix `head`.
-pub(super) fn describe(head: &[u8], bytes: usize, version: Version, with_payload: bool) -> Said {
+pub(super) fn describe(head: &[u8], bytes: usize, version: Version, with_payload: bool) -> PacketInfo {
     let first = head.first().copied().unwrap_or_default();
-    let mut said = Said {
-        packet: NAMES[usize::from(first >> 4)],
+    let mut info = PacketInfo {
+        packet: PACKET_NAMES[usize::from(first >> 4)],
         bytes,
-        ..Said::default()
+        ..PacketInfo::default()
     };
     let mut reader = Reader(head.get(1..).unwrap_or_default());
     if reader.length().is_some() {
         let missing = bytes - head.len().min(bytes);
         // A truncated packet keeps the fields decoded so far.
-        let _ = said.read(first, reader, (version, missing), with_payload);
+        let _ = info.read(first, reader, (version, missing), with_payload);
     }
-    said
+    info
 }
 
-impl Said {
+impl PacketInfo {
     fn read(
         &mut self,
         first: u8,
@@ -219,17 +219,17 @@ impl Said {
 
     fn add_code(&mut self, code: u8) {
         let granted = ["Granted QoS 0", "Granted QoS 1", "Granted QoS 2"];
-        let words = match (self.packet, granted.get(usize::from(code))) {
+        let name = match (self.packet, granted.get(usize::from(code))) {
             ("SUBACK", Some(granted)) => *granted,
             _ => ReasonCode::from_u8(code).map_or("unknown", ReasonCode::name),
         };
-        self.codes.push(format!("{code:#04x} {words}"));
+        self.codes.push(format!("{code:#04x} {name}"));
     }
 }
 
 /// Formats a CONNACK return code of MQTT 3, which differs from the reason codes of MQTT 5.
 fn return_code(code: u8) -> String {
-    let words = match code {
+    let name = match code {
         0 => "Accepted",
         1 => "Unacceptable protocol version",
         2 => "Identifier rejected",
@@ -238,7 +238,7 @@ fn return_code(code: u8) -> String {
         5 => "Not authorized",
         _ => "unknown",
     };
-    format!("{code:#04x} {words}")
+    format!("{code:#04x} {name}")
 }
 
 #[cfg(test)]
@@ -247,16 +247,16 @@ mod tests {
 
     use super::*;
 
-    fn said(bytes: &[u8], version: Version) -> Said {
+    fn decode(bytes: &[u8], version: Version) -> PacketInfo {
         describe(bytes, bytes.len(), version, true)
     }
 
     #[test]
-    fn messages() {
-        let message = said(b"\x3b\x0d\x00\x03a/b\x00\x07\x03\x23\x00\x05hi", Version::V5);
+    fn publish_fields_are_decoded() {
+        let message = decode(b"\x3b\x0d\x00\x03a/b\x00\x07\x03\x23\x00\x05hi", Version::V5);
         assert_eq!(
             message,
-            Said {
+            PacketInfo {
                 packet: "PUBLISH",
                 bytes: 15,
                 id: Some(7),
@@ -267,18 +267,18 @@ mod tests {
                 topic_alias: Some(5),
                 payload_bytes: Some(2),
                 payload: Some("hi".into()),
-                ..Said::default()
+                ..PacketInfo::default()
             }
         );
         // Only the beginning of this packet was captured.
-        let cut = describe(b"\x30\xc8\x01\x00\x01a", 203, Version::V3_1_1, false);
-        assert_eq!((cut.payload_bytes, cut.payload), (Some(197), None));
+        let truncated = describe(b"\x30\xc8\x01\x00\x01a", 203, Version::V3_1_1, false);
+        assert_eq!((truncated.payload_bytes, truncated.payload), (Some(197), None));
     }
 
     #[test]
-    fn a_password_is_never_said() {
+    fn password_is_never_included() {
         let connect = b"\x10\x19\x00\x04MQTT\x04\xc2\x00\x3c\x00\x02id\x00\x01u\x00\x06secret";
-        let json = serde_json::to_string(&said(connect, Version::V3_1_1)).unwrap_or_default();
+        let json = serde_json::to_string(&decode(connect, Version::V3_1_1)).unwrap_or_default();
         assert!(
             json.contains(r#""user":"u""#) && !json.contains("secret"),
             "{json}"
@@ -286,8 +286,8 @@ mod tests {
     }
 
     #[test]
-    fn codes_have_words() {
-        let codes = |bytes: &[u8], version| said(bytes, version).codes;
+    fn reason_codes_are_named() {
+        let codes = |bytes: &[u8], version| decode(bytes, version).codes;
         assert_eq!(codes(b"\x40\x02\x00\x01", Version::V5), ["0x00 Success"]);
         assert_eq!(
             codes(b"\xe0\x01\x98", Version::V5),

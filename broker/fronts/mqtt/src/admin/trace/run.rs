@@ -9,23 +9,23 @@ use front_common::address;
 use jiff::Timestamp;
 use mainstem_core::account::Account;
 use mainstem_core::{Injection, Node};
-use mainstem_mqtt_store::admin::Order;
+use mainstem_mqtt_store::admin::TraceRequest;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::packet::{Said, describe};
-use super::{Seen, Watch, What};
+use super::packet::{PacketInfo, describe};
+use super::{CapturedEvent, CapturedKind, ClientTrace};
 use crate::connection::Local;
 
 /// Maximum number of concurrent traces on a node.
 const MAX_TRACES: usize = 16;
 /// Capacity of a trace's event queue. Further events are counted and dropped.
-const WAITING: usize = 256;
+const MAX_QUEUED_EVENTS: usize = 256;
 /// Interval for checking that the requester is still subscribed.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A trace ends if it is not renewed within this time. Listeners renew every few seconds.
-const LISTENS: Duration = Duration::from_secs(16);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(16);
 /// Maximum number of topic aliases remembered per trace.
 const MAX_ALIASES: usize = 1_024;
 
@@ -34,7 +34,7 @@ const MAX_ALIASES: usize = 1_024;
 pub(crate) struct Traces {
     /// Time of the last renewal, by the listener's subject.
     open: Mutex<HashMap<Box<[u8]>, Instant>>,
-    last: AtomicU64,
+    next_id: AtomicU64,
 }
 
 impl Traces {
@@ -42,14 +42,16 @@ impl Traces {
         self.open.lock()
     }
 
-    fn is_wanted(&self, to: &[u8]) -> bool {
-        self.open().get(to).is_some_and(|asked| asked.elapsed() < LISTENS)
+    fn is_renewed(&self, to: &[u8]) -> bool {
+        self.open()
+            .get(to)
+            .is_some_and(|renewed_at| renewed_at.elapsed() < RENEWAL_TIMEOUT)
     }
 
     /// Whether the packet carries a trace event. The traced client may receive those too, and tracing them would loop.
-    fn is_own(&self, said: &Said) -> bool {
+    fn is_trace_event(&self, packet: &PacketInfo) -> bool {
         let mut subject = Vec::new();
-        let topic = said.topic.as_deref().unwrap_or_default();
+        let topic = packet.topic.as_deref().unwrap_or_default();
         address::to_subject(topic.as_bytes(), &mut subject);
         self.open().contains_key(&*subject)
     }
@@ -67,7 +69,7 @@ struct Event<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     closed: Option<&'a str>,
     #[serde(flatten)]
-    said: Option<Said>,
+    said: Option<PacketInfo>,
     /// Number of events dropped before this one because the queue was full.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_out: Option<u64>,
@@ -81,51 +83,51 @@ pub(crate) async fn begin(
     traces: &Arc<Traces>,
     node: &Arc<Node>,
     name: &str,
-    order: Order,
+    request: TraceRequest,
 ) -> Result<bool, &'static str> {
     {
         let mut open = traces.open();
-        if let Some(asked) = open.get_mut(&order.to.1) {
-            *asked = Instant::now();
+        if let Some(renewed_at) = open.get_mut(&request.to.1) {
+            *renewed_at = Instant::now();
             return Ok(false);
         }
         if open.len() >= MAX_TRACES {
             return Err("too many concurrent traces");
         }
-        open.insert(order.to.1.clone(), Instant::now());
+        open.insert(request.to.1.clone(), Instant::now());
     }
-    let (sender, seen) = mpsc::channel(WAITING);
-    let watch = Arc::new(Watch {
-        number: traces.last.fetch_add(1, Ordering::Relaxed),
-        client_id: order.client_id,
-        account: order.account,
-        with_payload: order.with_payload,
-        seen: sender,
-        lost: AtomicU64::new(0),
+    let (sender, captured) = mpsc::channel(MAX_QUEUED_EVENTS);
+    let trace = Arc::new(ClientTrace {
+        id: traces.next_id.fetch_add(1, Ordering::Relaxed),
+        client_id: request.client_id,
+        account: request.account,
+        with_payload: request.with_payload,
+        events: sender,
+        dropped: AtomicU64::new(0),
     });
-    let begun = Arc::clone(&watch);
-    node.ask_all(move |_| {
+    let worker_trace = Arc::clone(&trace);
+    node.query_workers(move |_| {
         if let Some(local) = Local::current() {
-            local.own.spies.begin(&local, &begun);
+            local.state.traces.begin(&local, &worker_trace);
         }
     })
     .await;
     let (traces, node, name) = (Arc::clone(traces), Arc::clone(node), name.to_owned());
     tokio::spawn(async move {
-        let mut reloads = order.reloads;
+        let mut reloads = request.reloads;
         tokio::select! {
             biased;
             _ = reloads.changed() => {}
-            () = send(&traces, (&node, &name), &watch, seen, &order.to) => {}
+            () = send(&traces, (&node, &name), &trace, captured, &request.to) => {}
         }
-        let number = watch.number;
-        node.ask_all(move |_| {
+        let id = trace.id;
+        node.query_workers(move |_| {
             if let Some(local) = Local::current() {
-                local.own.spies.end(number);
+                local.state.traces.end(id);
             }
         })
         .await;
-        traces.open().remove(&order.to.1);
+        traces.open().remove(&request.to.1);
     });
     Ok(true)
 }
@@ -134,21 +136,21 @@ pub(crate) async fn begin(
 async fn send(
     traces: &Traces,
     (node, name): (&Node, &str),
-    watch: &Watch,
-    mut seen: mpsc::Receiver<Seen>,
+    trace: &ClientTrace,
+    mut captured: mpsc::Receiver<CapturedEvent>,
     (account, to): &(Arc<Account>, Box<[u8]>),
 ) {
     let mut topics: HashMap<(u64, bool, u16), String> = HashMap::new();
-    while traces.is_wanted(to) && account.has_interest(to) {
-        let Ok(Some(seen)) = tokio::time::timeout(LOOK, seen.recv()).await else {
+    while traces.is_renewed(to) && account.has_interest(to) {
+        let Ok(Some(captured)) = tokio::time::timeout(POLL_INTERVAL, captured.recv()).await else {
             continue;
         };
-        let mut event = event(name, &seen, watch);
-        if let Some(said) = &mut event.said {
-            resolve(&mut topics, (seen.conn, event.direction == "in"), said);
-            if traces.is_own(said) {
+        let mut event = event(name, &captured, trace);
+        if let Some(packet) = &mut event.said {
+            resolve_alias(&mut topics, (captured.conn, event.direction == "in"), packet);
+            if traces.is_trace_event(packet) {
                 let before = event.left_out.unwrap_or_default();
-                watch.lost.fetch_add(before, Ordering::Relaxed);
+                trace.dropped.fetch_add(before, Ordering::Relaxed);
                 continue;
             }
         }
@@ -162,40 +164,40 @@ async fn send(
     }
 }
 
-fn event<'a>(name: &'a str, seen: &'a Seen, watch: &Watch) -> Event<'a> {
-    let lost = watch.lost.swap(0, Ordering::Relaxed);
-    let (direction, closed, said) = match &seen.what {
-        What::Closed(why) => ("", Some(&**why), None),
-        What::Packet {
+fn event<'a>(name: &'a str, captured: &'a CapturedEvent, trace: &ClientTrace) -> Event<'a> {
+    let dropped = trace.dropped.swap(0, Ordering::Relaxed);
+    let (direction, closed, packet) = match &captured.kind {
+        CapturedKind::Closed(reason) => ("", Some(&**reason), None),
+        CapturedKind::Packet {
             is_from_client,
             version,
             head,
             bytes,
         } => {
             let direction = if *is_from_client { "in" } else { "out" };
-            let said = describe(head, *bytes, *version, watch.with_payload);
-            (direction, None, Some(said))
+            let packet = describe(head, *bytes, *version, trace.with_payload);
+            (direction, None, Some(packet))
         }
     };
     Event {
-        time: Timestamp::try_from(seen.at).map_or_else(|_| String::new(), |time| format!("{time:.6}")),
+        time: Timestamp::try_from(captured.at).map_or_else(|_| String::new(), |time| format!("{time:.6}")),
         node: name,
-        address: seen.peer.to_string(),
-        connection: seen.conn,
+        address: captured.peer.to_string(),
+        connection: captured.conn,
         direction,
         closed,
-        said,
-        left_out: Some(lost).filter(|lost| *lost > 0),
+        said: packet,
+        left_out: Some(dropped).filter(|dropped| *dropped > 0),
     }
 }
 
 /// Fills in the topic of an aliased PUBLISH, if the alias was defined during the trace.
-fn resolve(
+fn resolve_alias(
     topics: &mut HashMap<(u64, bool, u16), String>,
     (conn, is_from_client): (u64, bool),
-    said: &mut Said,
+    packet: &mut PacketInfo,
 ) {
-    let (Some(alias), Some(topic)) = (said.topic_alias, &mut said.topic) else {
+    let (Some(alias), Some(topic)) = (packet.topic_alias, &mut packet.topic) else {
         return;
     };
     let key = (conn, is_from_client, alias);

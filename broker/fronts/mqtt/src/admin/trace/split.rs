@@ -10,16 +10,16 @@ pub(super) struct Splitter {
     skip: usize,
     /// The captured prefix of the current packet.
     head: Vec<u8>,
-    passed: usize,
+    consumed: usize,
     /// Total length of the current packet, or 0 if not known yet.
     len: usize,
     /// Set after an invalid length. All further input is ignored.
-    is_lost: bool,
+    is_malformed: bool,
 }
 
 impl Splitter {
     /// Creates a splitter that first skips `skip` bytes of earlier packets.
-    pub(super) fn after(skip: usize) -> Self {
+    pub(super) fn skipping(skip: usize) -> Self {
         Self {
             skip,
             ..Self::default()
@@ -27,27 +27,27 @@ impl Splitter {
     }
 
     /// Calls `on_packet` for each completed packet, with up to `max_bytes` of it and its total length.
-    pub(super) fn feed(&mut self, bytes: &[u8], most: usize, mut whole: impl FnMut(&[u8], usize)) {
+    pub(super) fn feed(&mut self, bytes: &[u8], max_bytes: usize, mut on_packet: impl FnMut(&[u8], usize)) {
         let skipped = self.skip.min(bytes.len());
         self.skip -= skipped;
         let mut rest = &bytes[skipped..];
-        while let (Some(&byte), false) = (rest.first(), self.is_lost) {
+        while let (Some(&byte), false) = (rest.first(), self.is_malformed) {
             if self.len == 0 {
                 self.head.push(byte);
-                self.passed += 1;
+                self.consumed += 1;
                 rest = &rest[1..];
                 self.read_length();
             } else {
-                let now = rest.len().min(self.len - self.passed);
-                let kept = now.min(most.saturating_sub(self.head.len()));
-                self.head.extend_from_slice(&rest[..kept]);
-                self.passed += now;
-                rest = &rest[now..];
+                let count = rest.len().min(self.len - self.consumed);
+                let captured = count.min(max_bytes.saturating_sub(self.head.len()));
+                self.head.extend_from_slice(&rest[..captured]);
+                self.consumed += count;
+                rest = &rest[count..];
             }
-            if self.len > 0 && self.passed == self.len {
-                whole(&self.head, self.len);
+            if self.len > 0 && self.consumed == self.len {
+                on_packet(&self.head, self.len);
                 self.head.clear();
-                (self.passed, self.len) = (0, 0);
+                (self.consumed, self.len) = (0, 0);
             }
         }
     }
@@ -60,7 +60,7 @@ impl Splitter {
                 let body = digits.fold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
                 self.len = self.head.len() + body;
             }
-            _ => self.is_lost = length.len() >= MAX_LENGTH_BYTES,
+            _ => self.is_malformed = length.len() >= MAX_LENGTH_BYTES,
         }
     }
 }
@@ -85,14 +85,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn packets_are_found_however_they_are_cut(
+        fn packets_are_found_for_any_chunking(
             bodies in prop::collection::vec(0..400_usize, 1..6),
             piece in 1..90_usize,
             skip in 0..9_usize,
         ) {
             let packets: Vec<Vec<u8>> = bodies.into_iter().map(packet).collect();
             let stream = [vec![0xff; skip], packets.concat()].concat();
-            let mut splitter = Splitter::after(skip);
+            let mut splitter = Splitter::skipping(skip);
             let mut found = Vec::new();
             for piece in stream.chunks(piece) {
                 splitter.feed(piece, 100, |head, len| found.push((head.to_vec(), len)));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_mqtt_is_left_alone() {
+    fn malformed_input_yields_no_packets() {
         let mut splitter = Splitter::default();
         splitter.feed(&[0xff; 100], 100, |_, _| panic!("a packet"));
         assert!(splitter.head.len() <= 5);

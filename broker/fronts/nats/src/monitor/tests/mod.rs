@@ -71,7 +71,7 @@ fn one_page_of_connections() {
 }
 
 #[test]
-fn a_connection_that_is_not_there() {
+fn unknown_cid_lists_no_connections() {
     let recording = recording("connz_cid0");
     let options = ConnzOptions::parse(&Query::parse("cid=999")).unwrap();
     let others = super::tests::recording("connz_auth_detail").connections();
@@ -82,19 +82,19 @@ fn a_connection_that_is_not_there() {
 }
 
 #[test]
-fn filters_of_connections() {
+fn connz_filters_select_connections() {
     let recording = recording("connz_raw");
     let cids = |query: &str| {
         let options = ConnzOptions::parse(&Query::parse(query)).unwrap();
-        let answer = connz("id", recording.now(), recording.connections(), &options);
-        let answer = serde_json::to_value(&answer).unwrap();
-        let cids = answer["connections"]
+        let response = connz("id", recording.now(), recording.connections(), &options);
+        let response = serde_json::to_value(&response).unwrap();
+        let cids = response["connections"]
             .as_array()
             .unwrap()
             .iter()
             .map(|c| c["cid"].as_u64().unwrap())
             .collect();
-        (answer["total"].as_u64().unwrap(), cids)
+        (response["total"].as_u64().unwrap(), cids)
     };
     let found = |total: u64, cids: &[u64]| (total, cids.to_vec());
     assert_eq!(cids("acc=B"), found(2, &[10, 13]));
@@ -108,14 +108,14 @@ fn filters_of_connections() {
 }
 
 #[test]
-fn orders_of_connections() {
+fn connz_sort_orders() {
     let mut recording = recording("connz_closed").connections();
     recording[2].traffic.in_bytes = 900;
     let order = |sort: &str| {
         let options = ConnzOptions::parse(&Query::parse(&format!("state=closed&sort={sort}"))).unwrap();
-        let answer = connz("id", SystemTime::UNIX_EPOCH, recording.clone(), &options);
-        let answer = serde_json::to_value(&answer).unwrap();
-        let cids: Vec<_> = answer["connections"]
+        let response = connz("id", SystemTime::UNIX_EPOCH, recording.clone(), &options);
+        let response = serde_json::to_value(&response).unwrap();
+        let cids: Vec<_> = response["connections"]
             .as_array()
             .unwrap()
             .iter()
@@ -141,7 +141,7 @@ fn orders_of_connections() {
 #[test]
 fn a_client_certificate_is_shown_with_auth_only() {
     let mut connection = recording("connz_auth_detail").connections().remove(0);
-    connection.tls.as_mut().unwrap().first = true;
+    connection.tls.as_mut().unwrap().handshake_first = true;
     connection
         .tls
         .as_mut()
@@ -152,15 +152,15 @@ fn a_client_certificate_is_shown_with_auth_only() {
             spki_sha256: "01".into(),
             cert_sha256: "02".into(),
         });
-    let shown = |query: &str| {
+    let render = |query: &str| {
         let options = ConnzOptions::parse(&Query::parse(query)).unwrap();
-        let answer = connz("id", SystemTime::UNIX_EPOCH, vec![connection.clone()], &options);
-        serde_json::to_value(&answer).unwrap()["connections"][0].clone()
+        let response = connz("id", SystemTime::UNIX_EPOCH, vec![connection.clone()], &options);
+        serde_json::to_value(&response).unwrap()["connections"][0].clone()
     };
-    let with = shown("auth=1");
+    let with = render("auth=1");
     assert_eq!(with["tls_first"], true);
     assert_eq!(with["tls_peer_certs"][0]["spki_sha256"], "01");
-    assert_eq!(shown("")["tls_peer_certs"], Value::Null);
+    assert_eq!(render("")["tls_peer_certs"], Value::Null);
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn subscriptions() {
 }
 
 #[test]
-fn figures_of_several_accounts_are_summed() {
+fn subsz_sums_statistics_across_accounts() {
     let part = |matches, cache_hits, cached, max_fanout, total_fanout| InterestSnapshot {
         subscriptions: 1,
         cached,
@@ -282,7 +282,7 @@ fn traffic_of_accounts() {
 }
 
 #[test]
-fn servers() {
+fn varz_matches_the_recordings() {
     for name in ["varz", "varz_rich"] {
         // Feature flags are internal to nats-server.
         let recording = recording(name).without("  \"feature_flags\": {", "  },");
@@ -291,45 +291,45 @@ fn servers() {
 }
 
 #[test]
-fn routes() {
+fn routez_matches_the_recording() {
     // Per-account routes are not supported.
     let recording = recording("routez").without_line(r#"      "account": "$SYS","#);
     check(&recording, &routez(&recording.server()));
 }
 
 #[test]
-fn a_node_that_is_not_reached_is_no_route() {
+fn routez_omits_disconnected_peers() {
     let mut server = recording("routez").server();
     server.cluster.as_mut().unwrap().routes[0].is_up = false;
-    let answer = serde_json::to_value(routez(&server)).unwrap();
-    assert_eq!(answer["num_routes"], 7);
-    assert_eq!(answer["routes"].as_array().unwrap().len(), 7);
+    let response = serde_json::to_value(routez(&server)).unwrap();
+    assert_eq!(response["num_routes"], 7);
+    assert_eq!(response["routes"].as_array().unwrap().len(), 7);
 }
 
 #[test]
-fn a_server_in_a_cluster() {
+fn varz_reports_the_cluster_and_route_traffic() {
     let recording = recording("varz_cluster");
     let mut server = recording.server();
     let cluster = server.cluster.as_mut().unwrap();
     cluster.routes = super::tests::recording("routez").server().cluster.unwrap().routes;
     server.traffic = Traffic::default();
-    let answer = serde_json::to_value(varz(&server, &BTreeMap::new())).unwrap();
+    let response = serde_json::to_value(varz(&server, &BTreeMap::new())).unwrap();
     let recorded = &recording.value["cluster"];
     for key in ["name", "addr", "cluster_port", "urls"] {
-        assert_eq!(answer["cluster"][key], recorded[key], "{key}");
+        assert_eq!(response["cluster"][key], recorded[key], "{key}");
     }
     // The other keys describe settings that are not configured.
-    assert_eq!(answer["cluster"].as_object().unwrap().len(), 4);
-    assert_eq!(answer["routes"], recording.value["routes"]);
-    let of_routes = server.cluster.unwrap().traffic();
+    assert_eq!(response["cluster"].as_object().unwrap().len(), 4);
+    assert_eq!(response["routes"], recording.value["routes"]);
+    let route_traffic = server.cluster.unwrap().traffic();
     assert_eq!(
-        (&answer["in_msgs"], &answer["in_client_msgs"]),
-        (&of_routes.in_messages.into(), &0.into())
+        (&response["in_msgs"], &response["in_client_msgs"]),
+        (&route_traffic.in_messages.into(), &0.into())
     );
 }
 
 #[test]
-fn metrics_of_other_nodes() {
+fn peer_metrics_have_unique_labels() {
     let mut server = recording("routez").server();
     let cluster = server.cluster.as_mut().unwrap();
     cluster.routes.truncate(2);
@@ -363,15 +363,15 @@ fn monitoring_over_tls_is_shown_under_its_own_port() {
     let recording = recording("varz");
     let mut server = recording.server();
     server.monitoring.tls = true;
-    let answer = serde_json::to_value(varz(&server, &recording.requests())).unwrap();
+    let response = serde_json::to_value(varz(&server, &recording.requests())).unwrap();
     assert_eq!(
-        (&answer["http_port"], &answer["https_port"]),
+        (&response["http_port"], &response["https_port"]),
         (&Value::from(0), &Value::from(28222))
     );
 }
 
 #[test]
-fn metrics_have_one_family_a_name_and_one_sample_an_account() {
+fn metrics_have_unique_names_and_one_sample_per_account() {
     let recording = recording("accstatz_unused");
     let families = families(
         &super::tests::recording("varz").server(),
@@ -394,7 +394,7 @@ fn metrics_have_one_family_a_name_and_one_sample_an_account() {
 }
 
 #[test]
-fn queries_of_healthz() {
+fn healthz_query_is_validated() {
     let check = |query: &str| {
         check_health_query(&Request {
             path: "/healthz".into(),
@@ -429,7 +429,7 @@ impl MonitorSource for Recordings {
         Box::pin(async { recording("varz_rich").server() })
     }
 
-    fn connections(&self, wanted: ConnectionsWanted) -> BoxFuture<'_, Vec<ConnSnapshot>> {
+    fn connections(&self, wanted: ConnectionFilter) -> BoxFuture<'_, Vec<ConnSnapshot>> {
         assert_eq!(wanted.account.as_deref(), Some("A"));
         Box::pin(async { recording("connz_auth_detail").connections() })
     }
@@ -448,7 +448,7 @@ async fn endpoints_answer_from_their_source() {
     let source: Arc<dyn MonitorSource> = Arc::new(Recordings);
     let mut registry = Registry::new();
     register(&mut registry, &source);
-    let ask = |answer: Reply| match answer {
+    let parse_body = |response: Reply| match response {
         Reply::Json { status: 200, body } => serde_json::from_str::<Value>(&body).unwrap(),
         other => panic!("{other:?}"),
     };
@@ -459,11 +459,11 @@ async fn endpoints_answer_from_their_source() {
     let connz = serve_connz(Arc::clone(&source), request("acc=A&auth=1"))
         .await
         .unwrap();
-    assert_eq!(ask(connz)["num_connections"], 2);
+    assert_eq!(parse_body(connz)["num_connections"], 2);
     let subsz = serve_subsz(Arc::clone(&source), request("subs=1")).await.unwrap();
-    assert_eq!(ask(subsz)["total"], 0);
+    assert_eq!(parse_body(subsz)["total"], 0);
     let accountz = serve_accountz(Arc::clone(&source), request("")).await.unwrap();
-    assert_eq!(ask(accountz)["accounts"].as_array().unwrap().len(), 4);
+    assert_eq!(parse_body(accountz)["accounts"].as_array().unwrap().len(), 4);
     let accstatz = serve_accstatz(Arc::clone(&source), request("unused=x")).await;
     assert!(
         matches!(accstatz, Err(BadRequest(text)) if text.starts_with("Error decoding boolean for 'unused'"))

@@ -150,8 +150,8 @@ impl Recording {
     }
 
     /// Removes every line equal to `removed`.
-    pub(super) fn without_line(mut self, left_out: &str) -> Self {
-        let kept = self.text.lines().filter(|line| *line != left_out);
+    pub(super) fn without_line(mut self, removed: &str) -> Self {
+        let kept = self.text.lines().filter(|line| *line != removed);
         self.text = kept.collect::<Vec<_>>().join("\n");
         self
     }
@@ -197,7 +197,7 @@ impl Recording {
             port: port(&value["port"]),
             start: time(&value["start"]),
             last_activity: time(&value["last_activity"]),
-            end: closed.then(|| End {
+            end: closed.then(|| CloseInfo {
                 at: time(&value["stop"]),
                 reason: reason(&text(&value["reason"])),
             }),
@@ -213,7 +213,7 @@ impl Recording {
             tls: some_text(&value["tls_version"]).map(|version| TlsSnapshot {
                 version,
                 cipher_suite: text(&value["tls_cipher_suite"]),
-                first: false,
+                handshake_first: false,
                 peer_certificates: Vec::new(),
             }),
             authorized_user: some_text(&value["authorized_user"]),

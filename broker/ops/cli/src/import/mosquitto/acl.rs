@@ -136,13 +136,18 @@ impl Acl {
         }
         rules.extend(patterns);
         Permissions {
-            publish: self.side(&rules, Access::Write, warnings),
-            subscribe: self.side(&rules, Access::Read, warnings),
+            publish: self.permission_for(&rules, Access::Write, warnings),
+            subscribe: self.permission_for(&rules, Access::Read, warnings),
             ..Permissions::default()
         }
     }
 
-    fn side(&self, rules: &[Rule], access: Access, warnings: &mut BTreeSet<String>) -> SubjectPermission {
+    fn permission_for(
+        &self,
+        rules: &[Rule],
+        access: Access,
+        warnings: &mut BTreeSet<String>,
+    ) -> SubjectPermission {
         let subjects = |wanted: &[Access]| -> BTreeSet<String> {
             rules
                 .iter()

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use front_common::census::{Client, shorten};
+use front_common::connection_registry::{Client, truncate_name};
 use mainstem_core::account::Account;
 use mainstem_core::{Subscription, address};
 
@@ -17,7 +17,7 @@ use crate::data::text;
 use crate::model::{Protocol, U64};
 
 /// Time budget for counting session backlogs. Counting can be slow, so later sessions may get no lag value.
-pub(super) const COUNTING_TIME: Duration = Duration::from_millis(500);
+pub(super) const BACKLOG_COUNT_BUDGET: Duration = Duration::from_millis(500);
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Subscriber {
@@ -49,7 +49,7 @@ pub(super) async fn observe(service: &Service, account: &Arc<Account>, request: 
     if !request.queues.is_empty() {
         add_queue_consumers(service, account, &request.queues, &mut found).await;
     }
-    let deadline = Instant::now() + COUNTING_TIME;
+    let deadline = Instant::now() + BACKLOG_COUNT_BUDGET;
     for (_, node) in &mut found.connected {
         node.node = (node.kind != FlowKind::SharedSubscription).then(|| service.node_name.clone());
         if node.kind == FlowKind::Session && Instant::now() < deadline {
@@ -93,7 +93,7 @@ fn add_bridges(service: &Service, account: &Account, subject: &str, found: &mut 
 
 async fn add_subscribers(service: &Service, account: &Account, subject: &str, found: &mut Observation) {
     let (id, bytes) = (account.id, subject.as_bytes().to_vec());
-    let by_worker = service.node.ask_all(move |worker| {
+    let by_worker = service.node.query_workers(move |worker| {
         worker
             .subscribers(id, &bytes)
             .iter()
@@ -199,7 +199,7 @@ fn describe(client: &Client<'_>, protocol: Protocol) -> FlowNode {
     let node = match (protocol, client.profile.name) {
         (Protocol::Mqtt, client_id) => FlowNode::new(FlowKind::Session, client_id, client_id),
         (_, "") => FlowNode::new(FlowKind::Subscriber, "", &address),
-        (_, name) => FlowNode::new(FlowKind::Subscriber, "", shorten(name)),
+        (_, name) => FlowNode::new(FlowKind::Subscriber, "", truncate_name(name)),
     };
     FlowNode {
         protocol: Some(protocol),

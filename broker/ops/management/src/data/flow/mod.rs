@@ -24,7 +24,7 @@ use crate::{Result, Service};
 impl Service {
     /// Builds the flow graph for a message. The graph stops at subjects, queues and topics that the actor may not read.
     pub async fn flow(&self, actor: &Actor, query: &FlowQuery) -> Result<Flow> {
-        let (store, mut survey) = (self.store()?, self.survey()?);
+        let (store, mut cluster) = (self.store()?, self.cluster_query()?);
         let Trace {
             mut graph,
             request,
@@ -41,7 +41,7 @@ impl Service {
             })
             .collect();
         let time_ms = store.streams.wall_ns() / 1_000_000;
-        let (observations, statuses) = tokio::join!(survey.ask(&request), join_all(statuses));
+        let (observations, statuses) = tokio::join!(cluster.call_all(&request), join_all(statuses));
 
         add_observations(&mut graph, &partitions, observations);
         for (copy, status) in copies.iter().zip(statuses) {
@@ -64,7 +64,7 @@ impl Service {
                 ));
             }
         }
-        for node in survey.missing {
+        for node in cluster.missing {
             graph.warn(format!(
                 "node {node:?} did not answer, so its clients and counters are missing"
             ));

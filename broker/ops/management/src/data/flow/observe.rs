@@ -11,7 +11,7 @@ use mainstem_core::address;
 use mainstem_mqtt_store::admin::inspect::{MESSAGE_PREFIX, MESSAGE_STREAM, stored_subscribers};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::matching::{Filters, matches};
-use mainstem_streams::{ConsumerInfo, Place, StreamRef};
+use mainstem_streams::{ConsumerInfo, LeaderLocation, StreamRef};
 use mainstem_topics::groups::lag;
 use serde::{Deserialize, Serialize};
 
@@ -36,12 +36,12 @@ pub(crate) struct Observe {
     pub(super) queues: BTreeSet<String>,
     /// Flow node IDs by topic name.
     pub(super) topics: BTreeMap<String, String>,
-    pub(super) streams: BTreeMap<u64, Site>,
+    pub(super) streams: BTreeMap<u64, StreamTarget>,
 }
 
 /// A stream's flow node, and the subjects under which it stores the message.
 #[derive(Clone, Default, Deserialize, Serialize)]
-pub(super) struct Site {
+pub(super) struct StreamTarget {
     pub(super) node: String,
     pub(super) subjects: BTreeSet<String>,
 }
@@ -85,11 +85,11 @@ impl Observation {
     }
 
     /// Truncates `items` to [`MAX_LISTED`], with a warning if any are dropped.
-    pub(super) fn limit<T>(&mut self, mut items: Vec<T>, what: &str, of: &str) -> Vec<T> {
+    pub(super) fn limit<T>(&mut self, mut items: Vec<T>, noun: &str, owner: &str) -> Vec<T> {
         if items.len() > MAX_LISTED {
             items.truncate(MAX_LISTED);
             self.warnings
-                .push(format!("{of:?} has more {what} than are shown"));
+                .push(format!("{owner:?} has more {noun} than are shown"));
         }
         items
     }
@@ -120,7 +120,11 @@ impl NodeCall for Observe {
         if let Ok(store) = &store {
             parts.push(("streams", self.streams(store, &service.node_name).boxed()));
             parts.push(("consumer groups", self.groups(store).boxed()));
-            if store.streams.place(&self.account, MESSAGE_STREAM) == Some(Place::Here) {
+            if store
+                .streams
+                .leader_location_by_name(&self.account, MESSAGE_STREAM)
+                == Some(LeaderLocation::Local)
+            {
                 parts.push(("MQTT sessions", self.sessions(service, &account).boxed()));
                 parts.push(("shared subscriptions", self.shared_subscriptions(store).boxed()));
             }
@@ -145,15 +149,15 @@ impl NodeCall for Observe {
 impl Observe {
     async fn streams(&self, store: &Store, leader: &str) -> Result<Observation> {
         let (streams, mut found) = (&store.streams, Observation::default());
-        let is_led = |stream: &StreamRef| streams.place_of(stream) == Place::Here;
-        for (id, site) in &self.streams {
+        let is_led = |stream: &StreamRef| streams.leader_location(stream) == LeaderLocation::Local;
+        for (id, target) in &self.streams {
             let Some(stream) = streams.by_id(StreamId(*id)).filter(is_led) else {
                 continue;
             };
-            let Ok(ends) = streams.ends(&self.account, stream.name()) else {
+            let Ok(ends) = streams.bounds(&self.account, stream.name()) else {
                 continue;
             };
-            let is_queue = mainstem_queues::is_queue(&stream) && !store.queues.is_log(&stream);
+            let is_queue = mainstem_queues::is_queue(&stream) && !store.queues.is_stream_queue(&stream);
             found.measures.insert(
                 *id,
                 Measure {
@@ -163,24 +167,25 @@ impl Observe {
                     lag: is_queue.then_some(ends.msgs),
                 },
             );
-            if is_queue || site.subjects.is_empty() {
+            if is_queue || target.subjects.is_empty() {
                 continue;
             }
             let mut consumers = streams
-                .consumers_now(&self.account, stream.name(), 0, usize::MAX)
+                .local_consumer_list(&self.account, stream.name(), 0, usize::MAX)
                 .await?
                 .items;
             consumers.retain(|info| {
                 let filters = Filters::new(info.config.filters());
                 info.config.holder().is_none()
-                    && site
+                    && target
                         .subjects
                         .iter()
                         .any(|subject| filters.matches(subject.as_bytes()))
             });
             for info in found.limit(consumers, "consumers", stream.name()) {
                 let filter = info.config.filters().find(|filter| {
-                    site.subjects
+                    target
+                        .subjects
                         .iter()
                         .any(|subject| matches(subject.as_bytes(), filter.as_bytes()))
                 });
@@ -201,7 +206,7 @@ impl Observe {
                 };
                 found
                     .stored
-                    .push((Link::new(&site.node, filter), with_progress(node, &info)));
+                    .push((Link::new(&target.node, filter), with_progress(node, &info)));
             }
         }
         Ok(found)
@@ -216,9 +221,12 @@ impl Observe {
         for (topic, parent) in &self.topics {
             let subscribed = lag::subscribed(&store.topics, &self.account, topic);
             let reading = groups.iter().filter_map(|group| {
-                let partitions = group.partitions.iter().filter(|of| of.topic == *topic);
+                let partitions = group
+                    .partitions
+                    .iter()
+                    .filter(|committed| committed.topic == *topic);
                 let offsets: Vec<_> = partitions
-                    .map(|of| (of.partition as usize, of.offset as u64))
+                    .map(|committed| (committed.partition as usize, committed.offset as u64))
                     .collect();
                 let detail = match group.members {
                     0 if group.group.strip_prefix("mainstem.to.") == Some(topic.as_str()) => {
@@ -242,7 +250,10 @@ impl Observe {
     }
 
     async fn sessions(&self, service: &Service, account: &Arc<Account>) -> Result<Observation> {
-        let (mut found, count_until) = (Observation::default(), Instant::now() + clients::COUNTING_TIME);
+        let (mut found, count_until) = (
+            Observation::default(),
+            Instant::now() + clients::BACKLOG_COUNT_BUDGET,
+        );
         for subject in &self.subjects {
             let sessions = stored_subscribers(
                 &*service.mqtt,
@@ -272,7 +283,7 @@ impl Observe {
         let mut found = Observation::default();
         let consumers = store
             .streams
-            .consumers_now(&self.account, MESSAGE_STREAM, 0, usize::MAX)
+            .local_consumer_list(&self.account, MESSAGE_STREAM, 0, usize::MAX)
             .await?
             .items;
         for subject in &self.subjects {

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
 use mainstem_core::{address, subject};
-use mainstem_queues::{Wish, is_queue, name_of, permissions, stream_of, subject_of_exchange, topics};
+use mainstem_queues::{
+    QueueDeclaration, is_queue, name_of, permissions, stream_of, subject_of_exchange, topics,
+};
 use mainstem_routing::sources::SourcedCopy;
 use mainstem_routing::{Message, Routes};
 use mainstem_streams::StreamRef;
@@ -16,7 +18,7 @@ use wire_amqp::{Properties, Table};
 
 use super::Observe;
 use super::graph::{Graph, Link};
-use super::observe::Site;
+use super::observe::StreamTarget;
 use crate::data::model::{AddressKind, FlowKind, FlowNode, FlowQuery};
 use crate::data::publish::route;
 use crate::data::{authorize, require, text};
@@ -26,7 +28,7 @@ use crate::{Kind, Result, Service, Store};
 /// Limit on traced subjects: a cycle of transforms can produce new subjects indefinitely.
 const MAX_SUBJECTS: usize = 64;
 const MAX_STEPS: usize = 50_000;
-const HIDDEN: &str = "destinations that you may not read are left out";
+const HIDDEN_WARNING: &str = "destinations that you may not read are left out";
 
 /// A pending hop of the message to a subject or a stream.
 struct Step {
@@ -59,7 +61,7 @@ impl Step {
 
 pub(super) struct Trace<'a> {
     store: &'a Store,
-    who: &'a Principal,
+    principal: &'a Principal,
     routes: Arc<Routes>,
     steps: VecDeque<Step>,
     published: HashSet<(String, bool, Option<StreamId>)>,
@@ -76,13 +78,13 @@ impl<'a> Trace<'a> {
     pub(super) async fn run(
         service: &Service,
         store: &'a Store,
-        who: &'a Principal,
+        principal: &'a Principal,
         query: &FlowQuery,
     ) -> Result<Self> {
-        let account = &who.account().name;
+        let account = &principal.account().name;
         let mut trace = Self {
             store,
-            who,
+            principal,
             routes: store.router.routes(account),
             steps: VecDeque::new(),
             published: HashSet::new(),
@@ -148,7 +150,7 @@ impl<'a> Trace<'a> {
             subject::is_valid_literal(&subject),
             "expected one subject or topic, without wildcards",
         )?;
-        authorize(self.who.may_receive(&subject), "read", name)?;
+        authorize(self.principal.may_receive(&subject), "read", name)?;
         self.steps.push_back(Step {
             link: Link::default(),
             subject,
@@ -162,7 +164,7 @@ impl<'a> Trace<'a> {
     }
 
     async fn enter_topic(&mut self, name: &str, key: Option<&str>, headers: Bytes) -> Result<()> {
-        let scope = self.store.topics.scope(self.who);
+        let scope = self.store.topics.scope(self.principal);
         let topic = scope.open_topic(name, false).await?;
         let subject = topic.subject().ok_or_else(|| {
             Kind::Invalid.with(format!(
@@ -189,9 +191,9 @@ impl<'a> Trace<'a> {
     async fn enter_queue(&mut self, service: &Service, name: &str, headers: Bytes) -> Result<()> {
         self.store
             .queues
-            .check_subscription(self.who, &Wish::named(name))?;
+            .check_subscription(self.principal, &QueueDeclaration::named(name))?;
         let queue = service
-            .find_stream(self.who, &stream_of(name), ("queue", name))
+            .find_stream(self.principal, &stream_of(name), ("queue", name))
             .await?;
         self.steps.push_back(Step::store(
             Link::default(),
@@ -209,14 +211,15 @@ impl<'a> Trace<'a> {
         properties: &Properties<'_>,
         headers: Bytes,
     ) -> Result<()> {
-        let (store, account) = (self.store, &self.who.account().name);
+        let (store, account) = (self.store, &self.principal.account().name);
         let resource = if name == topics::EXCHANGE {
             topics::subject_of(key.as_bytes())
         } else {
             subject_of_exchange(name).into()
         };
         authorize(
-            self.who.may_receive(&resource) || permissions::publish(self.who, name, key.as_bytes()).is_ok(),
+            self.principal.may_receive(&resource)
+                || permissions::publish(self.principal, name, key.as_bytes()).is_ok(),
             "read exchange",
             name,
         )?;
@@ -262,7 +265,7 @@ impl<'a> Trace<'a> {
 
     fn publish(&mut self, step: &Step, from_exchange: bool, forwarder: Option<StreamId>) -> Option<()> {
         let name = text(&step.subject);
-        self.proceed_if(self.who.may_receive(&step.subject), HIDDEN)?;
+        self.proceed_if(self.principal.may_receive(&step.subject), HIDDEN_WARNING)?;
         self.proceed_if(
             self.request.subjects.len() < MAX_SUBJECTS,
             "the message is republished on more subjects than are shown",
@@ -287,7 +290,7 @@ impl<'a> Trace<'a> {
                 .warn(format!("a destination refuses the message: {error}"));
         }
         for target in targets {
-            let label = match self.store.topics.scope(self.who).topic_of(&target.stream) {
+            let label = match self.store.topics.scope(self.principal).topic_of(&target.stream) {
                 Some((topic, partition)) if topic.is_own() => {
                     Some(format!("mainstem.from, partition {partition}"))
                 }
@@ -309,12 +312,12 @@ impl<'a> Trace<'a> {
         let (store, subject) = (self.store, &step.subject[..]);
         let topic = store
             .topics
-            .scope(self.who)
+            .scope(self.principal)
             .topic_of(stream)
             .map(|(topic, _)| topic)
-            .filter(|topic| topic.is_own() || topic.may_read(self.who));
+            .filter(|topic| topic.is_own() || topic.may_read(self.principal));
         let (node, is_readable) = self.describe(stream, topic.as_ref(), subject);
-        self.proceed_if(is_readable, HIDDEN)?;
+        self.proceed_if(is_readable, HIDDEN_WARNING)?;
         let id = self.graph.add(step.link.clone(), node)?;
         self.register(&id, stream, topic.as_ref());
         self.request
@@ -381,7 +384,7 @@ impl<'a> Trace<'a> {
         };
         if is_queue(stream) {
             let name = name_of(stream);
-            let protocol = if subject.starts_with(mainstem_queues::topics_of(stream).as_bytes()) {
+            let protocol = if subject.starts_with(mainstem_queues::topic_prefix_of(stream).as_bytes()) {
                 Protocol::Stomp
             } else {
                 Protocol::Amqp
@@ -390,7 +393,7 @@ impl<'a> Trace<'a> {
                 node(FlowKind::Queue, protocol, &name, None),
                 self.store
                     .queues
-                    .check_subscription(self.who, &Wish::named(&name))
+                    .check_subscription(self.principal, &QueueDeclaration::named(&name))
                     .is_ok(),
             );
         }
@@ -398,7 +401,7 @@ impl<'a> Trace<'a> {
             let detail = (topic.partitions > 1).then(|| format!("{} partitions", topic.partitions));
             return (
                 node(FlowKind::Topic, Protocol::Kafka, &topic.name, detail),
-                topic.may_read(self.who),
+                topic.may_read(self.principal),
             );
         }
         let (kind, name) = stream
@@ -411,7 +414,7 @@ impl<'a> Trace<'a> {
             (!self.request.subjects.contains(&text(subject))).then(|| format!("stored as {}", text(subject)));
         (
             node(kind, Protocol::Nats, name, renamed),
-            self.who.may_receive(subject),
+            self.principal.may_receive(subject),
         )
     }
 
@@ -420,7 +423,7 @@ impl<'a> Trace<'a> {
         if self.partitions.contains_key(id) {
             return;
         }
-        let (scope, mut streams) = (self.store.topics.scope(self.who), vec![stream.id().0]);
+        let (scope, mut streams) = (self.store.topics.scope(self.principal), vec![stream.id().0]);
         if let Some(topic) = topic {
             self.request.topics.insert(topic.name.clone(), id.to_owned());
             let partitions = (0..topic.partitions as i32)
@@ -432,9 +435,9 @@ impl<'a> Trace<'a> {
         self.request.streams.extend(streams.iter().map(|stream| {
             (
                 *stream,
-                Site {
+                StreamTarget {
                     node: id.to_owned(),
-                    ..Site::default()
+                    ..StreamTarget::default()
                 },
             )
         }));

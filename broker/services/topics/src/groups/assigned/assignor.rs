@@ -15,13 +15,13 @@ pub(super) enum Assignor {
 
 /// A topic being assigned. Members are identified by index.
 #[derive(Default)]
-struct Offered {
-    wanted_by: Vec<usize>,
+struct TopicAssignment {
+    subscribers: Vec<usize>,
     owners: Vec<Option<usize>>,
 }
 
 impl Assignor {
-    pub(super) fn of(name: &str) -> Option<Self> {
+    pub(super) fn from_name(name: &str) -> Option<Self> {
         [Self::Uniform, Self::Range]
             .into_iter()
             .find(|assignor| assignor.name() == name)
@@ -36,17 +36,17 @@ impl Assignor {
 
     /// Computes each member's assignment from its subscribed topics and its previous target.
     pub(super) fn assign(self, members: &[(&PartitionCounts, &Partitions)]) -> Vec<Partitions> {
-        let mut topics = BTreeMap::<TopicId, Offered>::new();
-        for (place, (wanted, _)) in members.iter().enumerate() {
+        let mut topics = BTreeMap::<TopicId, TopicAssignment>::new();
+        for (index, (wanted, _)) in members.iter().enumerate() {
             for (id, count) in *wanted {
                 let topic = topics.entry(*id).or_default();
-                topic.wanted_by.push(place);
+                topic.subscribers.push(index);
                 topic.owners.resize(topic.owners.len().max(*count as usize), None);
             }
         }
         match self {
-            Self::Uniform => spread(&mut topics, members),
-            Self::Range => topics.values_mut().for_each(Offered::cut),
+            Self::Uniform => assign_uniform(&mut topics, members),
+            Self::Range => topics.values_mut().for_each(TopicAssignment::assign_ranges),
         }
         let mut assigned = vec![Partitions::new(); members.len()];
         for (id, topic) in topics {
@@ -58,46 +58,49 @@ impl Assignor {
     }
 }
 
-fn spread(topics: &mut BTreeMap<TopicId, Offered>, members: &[(&PartitionCounts, &Partitions)]) {
+fn assign_uniform(
+    topics: &mut BTreeMap<TopicId, TopicAssignment>,
+    members: &[(&PartitionCounts, &Partitions)],
+) {
     let mut loads = vec![0; members.len()];
-    for (place, (wanted, had)) in members.iter().enumerate() {
-        for (id, partition) in had.iter().filter(|(id, _)| wanted.contains_key(id)) {
+    for (index, (wanted, previous)) in members.iter().enumerate() {
+        for (id, partition) in previous.iter().filter(|(id, _)| wanted.contains_key(id)) {
             if let Some(owner) = topics
                 .get_mut(id)
                 .and_then(|topic| topic.owners.get_mut(*partition as usize))
             {
-                *owner = Some(place);
-                loads[place] += 1;
+                *owner = Some(index);
+                loads[index] += 1;
             }
         }
     }
-    let all: usize = topics.values().map(|topic| topic.owners.len()).sum();
+    let total: usize = topics.values().map(|topic| topic.owners.len()).sum();
     // Assign unowned partitions first, then those above a fair share, then balance the rest. This order minimizes moves.
-    for above in [usize::MAX, all.div_ceil(members.len().max(1)), 0] {
+    for above in [usize::MAX, total.div_ceil(members.len().max(1)), 0] {
         while topics
             .values_mut()
-            .map(|topic| topic.even_out(&mut loads, above))
+            .map(|topic| topic.rebalance(&mut loads, above))
             .sum::<usize>()
             > 0
         {}
     }
 }
 
-impl Offered {
-    fn cut(&mut self) {
-        let (partitions, members) = (self.owners.len(), self.wanted_by.len());
+impl TopicAssignment {
+    fn assign_ranges(&mut self) {
+        let (partitions, members) = (self.owners.len(), self.subscribers.len());
         for (partition, owner) in self.owners.iter_mut().enumerate() {
-            *owner = Some(self.wanted_by[partition * members / partitions]);
+            *owner = Some(self.subscribers[partition * members / partitions]);
         }
     }
 
     /// Moves unowned partitions, and those of members with more than `above`, to the least loaded member. Returns the number
     /// moved.
-    fn even_out(&mut self, loads: &mut [usize], above: usize) -> usize {
+    fn rebalance(&mut self, loads: &mut [usize], above: usize) -> usize {
         let mut by_load: BTreeSet<_> = self
-            .wanted_by
+            .subscribers
             .iter()
-            .map(|place| (loads[*place], *place))
+            .map(|index| (loads[*index], *index))
             .collect();
         let mut moved = 0;
         for owner in &mut self.owners {
@@ -108,9 +111,9 @@ impl Offered {
                 continue;
             }
             let giver = owner.replace(taker).map(|giver| (giver, loads[giver] - 1));
-            for (place, load) in giver.into_iter().chain([(taker, fewest + 1)]) {
-                by_load.remove(&(std::mem::replace(&mut loads[place], load), place));
-                by_load.insert((load, place));
+            for (index, load) in giver.into_iter().chain([(taker, fewest + 1)]) {
+                by_load.remove(&(std::mem::replace(&mut loads[index], load), index));
+                by_load.insert((load, index));
             }
             moved += 1;
         }

@@ -30,17 +30,17 @@ use crate::topic::TopicId;
 pub(crate) type PartitionCounts = BTreeMap<TopicId, u32>;
 type Partitions = BTreeSet<(TopicId, i32)>;
 
-const JOINS: i32 = 0;
-const LEAVES: i32 = -1;
+const JOIN_EPOCH: i32 = 0;
+const LEAVE_EPOCH: i32 = -1;
 /// A static member is restarting, and its partitions stay reserved for it.
-const AWAY: i32 = -2;
+const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// Maximum heartbeat interval, and the shorter one for a member that is still reconciling.
-const INTERVAL: Duration = Duration::from_secs(1);
-const EAGER: Duration = Duration::from_millis(200);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+const RECONCILING_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The context of a heartbeat.
-pub(crate) struct Circumstances<'a> {
+pub(crate) struct HeartbeatContext<'a> {
     pub(crate) caller: Caller,
     pub(crate) now: Instant,
     pub(crate) session: Duration,
@@ -57,13 +57,13 @@ pub(crate) struct AssignedGroup {
     /// Partitions that are assigned, or whose revocation is not yet acknowledged.
     held: Partitions,
     /// The time of the last check for expired members.
-    passed: Option<Instant>,
+    last_expiry_check: Option<Instant>,
     /// The group has changes that must be stored.
     pub(super) is_changed: bool,
 }
 
-fn refuse<T>(error: ErrorCode, why: &str) -> Result<T, Refused> {
-    Err((error, why.to_owned()))
+fn refuse<T>(error: ErrorCode, reason: &str) -> Result<T, Refused> {
+    Err((error, reason.to_owned()))
 }
 
 impl AssignedGroup {
@@ -80,7 +80,11 @@ impl AssignedGroup {
     }
 
     pub(crate) fn state(&self) -> &'static str {
-        match self.members.values().all(|member| member.has_reached(self.epoch)) {
+        match self
+            .members
+            .values()
+            .all(|member| member.is_reconciled(self.epoch))
+        {
             _ if self.members.is_empty() => "Empty",
             _ if self.is_stale => "Assigning",
             true => "Stable",
@@ -88,7 +92,7 @@ impl AssignedGroup {
         }
     }
 
-    pub(crate) fn reads(&self, topic: &TopicId) -> bool {
+    pub(crate) fn subscribes_to(&self, topic: &TopicId) -> bool {
         self.members
             .values()
             .any(|member| member.topics.contains_key(topic))
@@ -122,76 +126,76 @@ impl AssignedGroup {
         Some(group)
     }
 
-    pub(crate) fn beat(
+    pub(crate) fn heartbeat(
         &mut self,
-        mut beat: Beat,
-        at: &Circumstances<'_>,
+        mut request: Beat,
+        context: &HeartbeatContext<'_>,
     ) -> Result<ConsumerGroupHeartbeatResponse, Refused> {
-        self.pass(at.now);
-        if beat.epoch == JOINS {
-            self.join(&mut beat, at)?;
+        self.expire_members(context.now);
+        if request.epoch == JOIN_EPOCH {
+            self.join(&mut request, context)?;
         }
-        let Some(member) = self.members.get_mut(&beat.member) else {
+        let Some(member) = self.members.get_mut(&request.member) else {
             return refuse(ErrorCode::UNKNOWN_MEMBER_ID, "unknown member: rejoin the group");
         };
         let before = member.stored("");
-        let mut answer = ConsumerGroupHeartbeatResponse {
-            member: Some(beat.member.clone()),
-            epoch: beat.epoch,
+        let mut response = ConsumerGroupHeartbeatResponse {
+            member: Some(request.member.clone()),
+            epoch: request.epoch,
             ..ConsumerGroupHeartbeatResponse::default()
         };
-        match beat.epoch {
-            AWAY if member.instance.is_some() => member.step_out(&mut self.held),
-            AWAY | LEAVES => self.remove(&beat.member),
+        match request.epoch {
+            STATIC_LEAVE_EPOCH if member.instance.is_some() => member.leave_temporarily(&mut self.held),
+            STATIC_LEAVE_EPOCH | LEAVE_EPOCH => self.remove(&request.member),
             _ => {
-                self.is_stale |= member.hear(&beat, at)?;
+                self.is_stale |= member.apply_heartbeat(&request, context)?;
                 self.assign();
-                if let Some(member) = self.members.get_mut(&beat.member) {
-                    answer.assignment = member.advance(&beat, self.epoch, &mut self.held, at.now);
-                    let interval = if member.has_reached(self.epoch) {
-                        INTERVAL
+                if let Some(member) = self.members.get_mut(&request.member) {
+                    response.assignment = member.reconcile(&request, self.epoch, &mut self.held, context.now);
+                    let interval = if member.is_reconciled(self.epoch) {
+                        HEARTBEAT_INTERVAL
                     } else {
-                        EAGER
+                        RECONCILING_INTERVAL
                     };
-                    (answer.epoch, answer.interval_ms) =
-                        (member.epoch, interval.min(at.session / 3).as_millis() as i32);
+                    (response.epoch, response.interval_ms) =
+                        (member.epoch, interval.min(context.session / 3).as_millis() as i32);
                 }
             }
         }
         self.is_changed |= self
             .members
-            .get(&beat.member)
+            .get(&request.member)
             .is_some_and(|member| member.stored("") != before);
-        Ok(answer)
+        Ok(response)
     }
 
-    fn join(&mut self, beat: &mut Beat, at: &Circumstances<'_>) -> Result<(), Refused> {
-        if beat.rebalance_timeout_ms < 0 || (beat.topics.is_none() && beat.pattern.is_none()) {
+    fn join(&mut self, request: &mut Beat, context: &HeartbeatContext<'_>) -> Result<(), Refused> {
+        if request.rebalance_timeout_ms < 0 || (request.topics.is_none() && request.pattern.is_none()) {
             return refuse(
                 ErrorCode::INVALID_REQUEST,
                 "a joining member must specify its topics and rebalance timeout",
             );
         }
-        if beat.member.is_empty() {
-            beat.member = format!("{:032x}", rand::random::<u128>());
+        if request.member.is_empty() {
+            request.member = format!("{:032x}", rand::random::<u128>());
         }
-        let mut new = Member::new(beat, at);
-        new.hear(beat, at)?;
+        let mut new = Member::new(request, context);
+        new.apply_heartbeat(request, context)?;
         let is_same = |(id, member): &(&String, &Member)| {
-            **id != beat.member && member.instance.is_some() && member.instance == beat.instance
+            **id != request.member && member.instance.is_some() && member.instance == request.instance
         };
         let before = match self.members.iter().find(is_same) {
-            Some((_, member)) if member.epoch != AWAY => {
+            Some((_, member)) if member.epoch != STATIC_LEAVE_EPOCH => {
                 return refuse(
                     ErrorCode::UNRELEASED_INSTANCE_ID,
                     "instance id is in use by another member",
                 );
             }
             Some((id, _)) => id.clone(),
-            None => beat.member.clone(),
+            None => request.member.clone(),
         };
         match self.members.remove(&before) {
-            Some(before) => self.is_stale |= new.succeed(before, &mut self.held),
+            Some(before) => self.is_stale |= new.take_over(before, &mut self.held),
             None if self.members.len() >= MAX_MEMBERS => {
                 return refuse(
                     ErrorCode::GROUP_MAX_SIZE_REACHED,
@@ -200,8 +204,8 @@ impl AssignedGroup {
             }
             None => self.is_stale = true,
         }
-        self.remove(&beat.member);
-        self.members.insert(beat.member.clone(), new);
+        self.remove(&request.member);
+        self.members.insert(request.member.clone(), new);
         self.is_changed = true;
         Ok(())
     }
@@ -215,14 +219,14 @@ impl AssignedGroup {
     }
 
     /// Removes a member at an operator's request, by member ID or instance ID.
-    pub(crate) fn expel(&mut self, id: &str, instance: Option<&str>) -> Result<(), ErrorCode> {
-        let is_meant = |(of, member): &(&String, &Member)| {
-            *of == id || (instance.is_some() && member.instance.as_deref() == instance)
+    pub(crate) fn remove_by_operator(&mut self, id: &str, instance: Option<&str>) -> Result<(), ErrorCode> {
+        let is_target = |(member_id, member): &(&String, &Member)| {
+            *member_id == id || (instance.is_some() && member.instance.as_deref() == instance)
         };
         let (id, _) = self
             .members
             .iter()
-            .find(is_meant)
+            .find(is_target)
             .ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         self.remove(&id.clone());
         Ok(())
@@ -252,11 +256,11 @@ impl AssignedGroup {
         let mut members: Vec<&mut Member> = self.members.values_mut().collect();
         // Sort by instance ID, so that a static member keeps its position when it rejoins with a new member ID.
         members.sort_by(|one, other| one.instance.cmp(&other.instance));
-        let wishes: Vec<_> = members
+        let subscriptions: Vec<_> = members
             .iter()
             .map(|member| (&member.topics, &member.target))
             .collect();
-        let targets = assignor.assign(&wishes);
+        let targets = assignor.assign(&subscriptions);
         for (member, target) in members.into_iter().zip(targets) {
             member.target = target;
         }
@@ -265,20 +269,23 @@ impl AssignedGroup {
     /// A member may commit with any epoch since its last revocation.
     pub(crate) fn may_commit(&self, member: &str, epoch: i32) -> Result<(), ErrorCode> {
         let member = self.members.get(member).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
-        match (member.whole_since..=member.epoch).contains(&epoch) {
+        match (member.min_commit_epoch..=member.epoch).contains(&epoch) {
             true => Ok(()),
             false => Err(ErrorCode::STALE_MEMBER_EPOCH),
         }
     }
 
     /// Removes members whose session has expired or that missed their revocation deadline.
-    pub(crate) fn pass(&mut self, now: Instant) {
-        if self.passed.is_some_and(|passed| now < passed + EAGER) {
+    pub(crate) fn expire_members(&mut self, now: Instant) {
+        if self
+            .last_expiry_check
+            .is_some_and(|last_expiry_check| now < last_expiry_check + RECONCILING_INTERVAL)
+        {
             return;
         }
-        self.passed = Some(now);
-        let gone = self.members.iter().filter(|(_, member)| member.is_gone(now));
-        for id in gone.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+        self.last_expiry_check = Some(now);
+        let expired = self.members.iter().filter(|(_, member)| member.is_expired(now));
+        for id in expired.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
             self.remove(&id);
         }
     }

@@ -20,18 +20,20 @@ impl Consumer {
         })
     }
 
-    fn beat(&mut self, group: &mut AssignedGroup, now: Instant) -> Result<(), ErrorCode> {
+    fn heartbeat(&mut self, group: &mut AssignedGroup, now: Instant) -> Result<(), ErrorCode> {
         let topic = |name: &String| ([name.parse().unwrap(); 16], name.parse().unwrap());
         let resolve = &|wanted: &Subscription| Ok(wanted.names.iter().map(topic).collect());
-        let at = Circumstances {
+        let context = HeartbeatContext {
             caller: Caller::default(),
             now,
             session: SESSION,
             resolve,
         };
-        let answer = group.beat(self.0.clone(), &at).map_err(|(error, _)| error)?;
-        self.0.epoch = answer.epoch;
-        self.0.owned = answer.assignment.map(|assignment| assignment.topics);
+        let response = group
+            .heartbeat(self.0.clone(), &context)
+            .map_err(|(error, _)| error)?;
+        self.0.epoch = response.epoch;
+        self.0.owned = response.assignment.map(|assignment| assignment.topics);
         Ok(())
     }
 
@@ -47,9 +49,9 @@ impl Consumer {
     }
 }
 
-fn settle(group: &mut AssignedGroup, all: &mut [Consumer], now: Instant) {
+fn stabilize(group: &mut AssignedGroup, all: &mut [Consumer], now: Instant) {
     for _ in 0..5 {
-        all.iter_mut().for_each(|one| one.beat(group, now).unwrap());
+        all.iter_mut().for_each(|one| one.heartbeat(group, now).unwrap());
     }
     assert_eq!(group.state(), "Stable");
 }
@@ -58,16 +60,16 @@ fn pair(change: impl Fn(&mut Beat)) -> (AssignedGroup, Vec<Consumer>, Instant) {
     let (mut group, now) = (AssignedGroup::default(), Instant::now());
     let mut all = vec![Consumer::new("a", &["12"]), Consumer::new("b", &["12"])];
     all.iter_mut().for_each(|one| change(&mut one.0));
-    settle(&mut group, &mut all, now);
+    stabilize(&mut group, &mut all, now);
     (group, all, now)
 }
 
 #[test]
-fn no_more_moves_than_has_to() {
+fn new_member_causes_minimal_moves() {
     let (mut group, mut all, now) = pair(|_| ());
     let before = all.clone();
     all.push(Consumer::new("c", &["12"]));
-    settle(&mut group, &mut all, now);
+    stabilize(&mut group, &mut all, now);
     assert!(all.iter().all(|one| one.owned().len() == 4));
     for (before, after) in before.iter().zip(&all) {
         assert!(
@@ -85,8 +87,8 @@ fn no_more_moves_than_has_to() {
 }
 
 #[test]
-fn ranges_are_stretches() {
-    let (_, all, _) = pair(|beat| beat.assignor = Some("range".to_owned()));
+fn range_assignor_gives_contiguous_partitions() {
+    let (_, all, _) = pair(|request| request.assignor = Some("range".to_owned()));
     assert_eq!(
         all[1].owned(),
         (6..12).map(|number| (12, number)).collect::<Vec<_>>()
@@ -94,53 +96,57 @@ fn ranges_are_stretches() {
 }
 
 #[test]
-fn an_instance_comes_back_to_what_it_had() {
-    let (mut group, mut all, now) = pair(|beat| beat.instance = Some(beat.member.clone()));
+fn static_member_regains_its_assignment() {
+    let (mut group, mut all, now) = pair(|request| request.instance = Some(request.member.clone()));
     let (had, epoch) = (all[0].owned(), group.epoch);
     let mut again = Consumer::new("z", &["12"]);
     again.0.instance = Some("a".to_owned());
     assert_eq!(
-        again.beat(&mut group, now),
+        again.heartbeat(&mut group, now),
         Err(ErrorCode::UNRELEASED_INSTANCE_ID)
     );
-    all[0].0.epoch = AWAY;
-    all.iter_mut().for_each(|one| one.beat(&mut group, now).unwrap());
-    again.beat(&mut group, now).unwrap();
+    all[0].0.epoch = STATIC_LEAVE_EPOCH;
+    all.iter_mut()
+        .for_each(|one| one.heartbeat(&mut group, now).unwrap());
+    again.heartbeat(&mut group, now).unwrap();
     assert_eq!((again.owned(), group.epoch), (had, epoch));
 }
 
 #[test]
-fn who_is_silent_or_gives_nothing_up_is_gone() {
+fn members_expire_on_session_or_revocation_timeout() {
     let (mut group, mut all, now) = pair(|_| ());
     for later in [SESSION / 2, SESSION] {
-        all[0].beat(&mut group, now + later).unwrap();
+        all[0].heartbeat(&mut group, now + later).unwrap();
     }
     assert_eq!(all[0].owned().len(), 12);
     let (mut new, now) = (Consumer::new("c", &["12"]), now + SESSION);
-    new.beat(&mut group, now).unwrap();
-    all[0].beat(&mut group, now).unwrap();
-    new.beat(&mut group, now + Duration::from_secs(10)).unwrap();
+    new.heartbeat(&mut group, now).unwrap();
+    all[0].heartbeat(&mut group, now).unwrap();
+    new.heartbeat(&mut group, now + Duration::from_secs(10)).unwrap();
     assert_eq!((new.owned().len(), group.len()), (12, 1));
 }
 
 #[test]
-fn who_is_refused_is_no_member() {
+fn refused_join_leaves_the_group_unchanged() {
     let (mut group, _, now) = pair(|_| ());
     let mut refused = |change: fn(&mut Beat)| {
         let mut new = Consumer::new("c", &["12"]);
         change(&mut new.0);
-        new.beat(&mut group, now).unwrap_err()
+        new.heartbeat(&mut group, now).unwrap_err()
     };
     assert_eq!(
-        refused(|beat| beat.pattern = Some("a)(b".into())),
+        refused(|request| request.pattern = Some("a)(b".into())),
         ErrorCode::INVALID_REGULAR_EXPRESSION
     );
     assert_eq!(
-        refused(|beat| beat.assignor = Some("x".into())),
+        refused(|request| request.assignor = Some("x".into())),
         ErrorCode::UNSUPPORTED_ASSIGNOR
     );
-    assert_eq!(refused(|beat| beat.topics = None), ErrorCode::INVALID_REQUEST);
-    assert_eq!(refused(|beat| beat.epoch = 1), ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(
+        refused(|request| request.topics = None),
+        ErrorCode::INVALID_REQUEST
+    );
+    assert_eq!(refused(|request| request.epoch = 1), ErrorCode::UNKNOWN_MEMBER_ID);
     assert_eq!((group.len(), group.state()), (2, "Stable"));
 }
 
@@ -156,14 +162,14 @@ proptest! {
             match what {
                 0..3 => one.0.topics = Consumer::new("", wishes[what]).0.topics,
                 // The response is lost.
-                3 => one.clone().beat(&mut group, now).unwrap(),
+                3 => one.clone().heartbeat(&mut group, now).unwrap(),
                 4 if one.0.epoch > 0 => {
-                    one.0.epoch = LEAVES;
-                    one.beat(&mut group, now).unwrap();
-                    one.0.epoch = JOINS;
+                    one.0.epoch = LEAVE_EPOCH;
+                    one.heartbeat(&mut group, now).unwrap();
+                    one.0.epoch = JOIN_EPOCH;
                 }
                 5 => group = AssignedGroup::restore(stored.clone(), now, SESSION).unwrap(),
-                _ => one.beat(&mut group, now).unwrap(),
+                _ => one.heartbeat(&mut group, now).unwrap(),
             }
             if std::mem::take(&mut group.is_changed) {
                 stored = group.stored();
@@ -173,7 +179,7 @@ proptest! {
             prop_assert_eq!(owned.len(), owned.iter().collect::<BTreeSet<_>>().len());
         }
         all.iter_mut().for_each(|one| one.0.topics = Consumer::new("", wishes[2]).0.topics);
-        settle(&mut group, &mut all, now);
+        stabilize(&mut group, &mut all, now);
         let mut counts = all.map(|one| one.owned().len());
         counts.sort_unstable();
         prop_assert_eq!(counts, [2, 2, 3, 3]);

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{GroupMember, GroupProtocol, JoinGroupRequest, JoinGroupResponse};
 
-use super::{Caller, Group, Member, State, Tell, Whom, failed, topics};
+use super::{Caller, Group, Member, MemberRef, Responder, State, sync_error, topics};
 use crate::groups::MAX_MEMBERS;
 
 /// Delay before an empty group's first rebalance, because several members usually start together.
-const GATHERING: Duration = Duration::from_millis(250);
+const INITIAL_REBALANCE_DELAY: Duration = Duration::from_millis(250);
 
 /// Maximum assignment protocols per member. Comparing them takes quadratic time.
 const MAX_PROTOCOLS: usize = 64;
@@ -22,15 +22,15 @@ impl Group {
         request: JoinGroupRequest,
         client: Caller,
         now: Instant,
-        tell: Tell<JoinGroupResponse>,
+        responder: Responder<JoinGroupResponse>,
     ) {
-        self.pass(now);
-        let mut tell = Some(tell);
-        if let Err((error, member)) = self.take(request, client, now, &mut tell)
-            && let Some(tell) = tell
+        self.expire_members(now);
+        let mut responder = Some(responder);
+        if let Err((error, member)) = self.admit(request, client, now, &mut responder)
+            && let Some(responder) = responder
         {
             // The client may have disconnected.
-            let _ = tell.send(JoinGroupResponse {
+            let _ = responder.send(JoinGroupResponse {
                 error,
                 generation: -1,
                 protocol: Some(String::new()),
@@ -41,14 +41,14 @@ impl Group {
     }
 
     /// Adds the member, and moves `responder` into it. On failure, returns the error and the member ID for the response.
-    fn take(
+    fn admit(
         &mut self,
         request: JoinGroupRequest,
         client: Caller,
         now: Instant,
-        tell: &mut Option<Tell<JoinGroupResponse>>,
+        responder: &mut Option<Responder<JoinGroupResponse>>,
     ) -> Result<(), (ErrorCode, String)> {
-        if let Some(error) = self.cannot_join(&request) {
+        if let Some(error) = self.join_error(&request) {
             return Err((error, request.member));
         }
         let session = Duration::from_millis(request.session_timeout_ms as u64);
@@ -57,7 +57,7 @@ impl Group {
             ("", None) if client.requires_member_id => {
                 // Assign the ID first, so that a client that times out and retries is not counted twice.
                 let id = new_id(&client);
-                self.promised.insert(id.clone(), now + session);
+                self.pending_members.insert(id.clone(), now + session);
                 return Err((ErrorCode::MEMBER_ID_REQUIRED, id));
             }
             ("", instance) => {
@@ -68,15 +68,15 @@ impl Group {
                 }
                 id
             }
-            (member, instance) => match self.find(Whom { member, instance }) {
+            (member, instance) => match self.check_member(MemberRef { member, instance }) {
                 Ok(()) => request.member.clone(),
-                Err(ErrorCode::UNKNOWN_MEMBER_ID) if self.promised.remove(member).is_some() => {
+                Err(ErrorCode::UNKNOWN_MEMBER_ID) if self.pending_members.remove(member).is_some() => {
                     request.member.clone()
                 }
                 Err(error) => return Err((error, request.member)),
             },
         };
-        let is_same = replaced.is_none() && self.has_same(&id, &request.protocols);
+        let is_same = replaced.is_none() && self.has_same_protocols(&id, &request.protocols);
         let returned =
             replaced.filter(|_| self.state == State::Stable && self.has_same_topics(&id, &request));
         let assignment = self.members.get(&id).map(|member| member.assignment.clone());
@@ -85,31 +85,31 @@ impl Group {
         let member = Member {
             instance: request.instance,
             client,
-            session,
-            rebalance,
+            session_timeout: session,
+            rebalance_timeout: rebalance,
             protocols: request.protocols,
             assignment: assignment.unwrap_or_default(),
-            heard: now,
-            joining: tell.take(),
+            last_seen: now,
+            joining: responder.take(),
             syncing: None,
         };
         self.members.insert(id.clone(), member);
-        if let Some(before) = returned.filter(|_| self.elect() == self.protocol) {
-            self.welcome_back(&before, &id);
+        if let Some(before) = returned.filter(|_| self.select_protocol() == self.protocol) {
+            self.rejoin_static_member(&before, &id);
             return Ok(());
         }
         match self.state {
             // The member missed its join response.
-            State::Syncing if is_same => self.tell_joined(&id, now),
+            State::Syncing if is_same => self.send_join_response(&id, now),
             // A leader that rejoins wants a new assignment, so only followers skip the rebalance.
-            State::Stable if is_same && self.leader != id => self.tell_joined(&id, now),
-            _ => self.begin_joining(now),
+            State::Stable if is_same && self.leader != id => self.send_join_response(&id, now),
+            _ => self.start_rebalance(now),
         }
         Ok(())
     }
 
     /// Whether the member exists with exactly these protocols.
-    fn has_same(&self, id: &str, protocols: &[GroupProtocol]) -> bool {
+    fn has_same_protocols(&self, id: &str, protocols: &[GroupProtocol]) -> bool {
         self.members
             .get(id)
             .is_some_and(|member| member.protocols == protocols)
@@ -124,12 +124,12 @@ impl Group {
         let now = request
             .protocols
             .iter()
-            .find(|of| of.name == self.protocol)
-            .map(|of| &of.metadata);
+            .find(|protocol| protocol.name == self.protocol)
+            .map(|protocol| &protocol.metadata);
         request.protocol_type != "consumer" || before.and_then(topics) == now.and_then(topics)
     }
 
-    fn cannot_join(&self, request: &JoinGroupRequest) -> Option<ErrorCode> {
+    fn join_error(&self, request: &JoinGroupRequest) -> Option<ErrorCode> {
         if request.protocols.len() > MAX_PROTOCOLS {
             return Some(ErrorCode::INVALID_REQUEST);
         }
@@ -139,29 +139,32 @@ impl Group {
             });
             others.map(|(_, member)| member)
         };
-        let all_can = |name: &str| others().all(|member| member.can(name));
-        let fits = request.protocols.iter().any(|protocol| all_can(&protocol.name));
+        let all_support = |name: &str| others().all(|member| member.supports(name));
+        let is_compatible = request
+            .protocols
+            .iter()
+            .any(|protocol| all_support(&protocol.name));
         let is_other_type = others().next().is_some() && request.protocol_type != self.protocol_type;
-        if !fits || is_other_type || request.protocol_type.is_empty() {
+        if !is_compatible || is_other_type || request.protocol_type.is_empty() {
             return Some(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
-        let is_full = others().count() + self.promised.len() >= MAX_MEMBERS;
+        let is_full = others().count() + self.pending_members.len() >= MAX_MEMBERS;
         is_full.then_some(ErrorCode::GROUP_MAX_SIZE_REACHED)
     }
 
     /// The member ID of a static member.
     pub(super) fn id_of(&self, instance: &str) -> Option<String> {
         let mut members = self.members.iter();
-        let is_it = |member: &Member| member.instance.as_deref() == Some(instance);
+        let is_match = |member: &Member| member.instance.as_deref() == Some(instance);
         members
-            .find(|(_, member)| is_it(member))
+            .find(|(_, member)| is_match(member))
             .map(|(id, _)| id.clone())
     }
 
     /// Moves a static member to a new member ID, and fences the old one.
     fn replace(&mut self, before: &str, id: &str) {
         if let Some(mut member) = self.members.remove(before) {
-            member.refuse(ErrorCode::FENCED_INSTANCE_ID);
+            member.fail_pending(ErrorCode::FENCED_INSTANCE_ID);
             self.members.insert(id.to_owned(), member);
             self.is_changed = true;
         }
@@ -171,8 +174,8 @@ impl Group {
     }
 
     /// Responds to a returning static member, which keeps its assignment without a rebalance.
-    fn welcome_back(&mut self, before: &str, id: &str) {
-        let mut answer = self.joined(id);
+    fn rejoin_static_member(&mut self, before: &str, id: &str) {
+        let mut response = self.join_response(id);
         let Some(member) = self.members.get_mut(id) else {
             return;
         };
@@ -180,54 +183,57 @@ impl Group {
         if self.leader == id {
             // A new assignment would reach no other member, so the leader must skip it. Older clients cannot, so report a
             // different leader to them.
-            answer.skips_assignment = can_skip_assignment;
+            response.skips_assignment = can_skip_assignment;
             if !can_skip_assignment {
-                answer.leader = before.to_owned();
-                answer.members = Vec::new();
+                response.leader = before.to_owned();
+                response.members = Vec::new();
             }
         }
-        if let Some(tell) = member.joining.take() {
-            let _ = tell.send(answer);
+        if let Some(responder) = member.joining.take() {
+            let _ = responder.send(response);
         }
     }
 
     /// Starts a rebalance, unless one is in progress.
-    pub(super) fn begin_joining(&mut self, now: Instant) {
+    pub(super) fn start_rebalance(&mut self, now: Instant) {
         if self.state != State::Joining {
             for member in self.members.values_mut() {
-                if let Some(tell) = member.syncing.take() {
-                    let _ = tell.send(failed(ErrorCode::REBALANCE_IN_PROGRESS));
+                if let Some(responder) = member.syncing.take() {
+                    let _ = responder.send(sync_error(ErrorCode::REBALANCE_IN_PROGRESS));
                 }
             }
-            self.is_gathering = self.state == State::Empty;
-            let patience = match self.is_gathering {
-                true => GATHERING,
-                false => self.rebalance(),
+            self.in_initial_delay = self.state == State::Empty;
+            let timeout = match self.in_initial_delay {
+                true => INITIAL_REBALANCE_DELAY,
+                false => self.rebalance_timeout(),
             };
-            self.until = Some(now + patience);
+            self.deadline = Some(now + timeout);
             self.state = State::Joining;
             self.is_changed = true;
         }
-        self.go_on(now);
+        self.try_complete_join(now);
     }
 
-    fn rebalance(&self) -> Duration {
+    fn rebalance_timeout(&self) -> Duration {
         let members = self.members.values();
-        members.map(|member| member.rebalance).max().unwrap_or_default()
+        members
+            .map(|member| member.rebalance_timeout)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Ends the join phase if all members have joined or its deadline has passed.
-    pub(super) fn go_on(&mut self, now: Instant) {
-        let is_due = self.until.is_some_and(|until| now >= until);
+    pub(super) fn try_complete_join(&mut self, now: Instant) {
+        let is_due = self.deadline.is_some_and(|until| now >= until);
         let has_all =
-            self.promised.is_empty() && self.members.values().all(|member| member.joining.is_some());
-        if self.state == State::Joining && (is_due || (has_all && !self.is_gathering)) {
-            self.complete(now);
+            self.pending_members.is_empty() && self.members.values().all(|member| member.joining.is_some());
+        if self.state == State::Joining && (is_due || (has_all && !self.in_initial_delay)) {
+            self.complete_join(now);
         }
     }
 
     /// Starts the next generation with the members that have joined. Static members stay until their sessions expire.
-    fn complete(&mut self, now: Instant) {
+    fn complete_join(&mut self, now: Instant) {
         self.is_changed = true;
         self.members
             .retain(|_, member| member.joining.is_some() || member.instance.is_some());
@@ -237,41 +243,43 @@ impl Group {
         if !joined(&self.members, &self.leader) {
             let ids = self.members.keys();
             let Some(leader) = ids.clone().find(|id| joined(&self.members, id)) else {
-                return self.wait_on(now);
+                return self.on_no_joins(now);
             };
             self.leader = leader.clone();
         }
         self.generation = self.generation.checked_add(1).unwrap_or(1);
-        self.protocol = self.elect();
+        self.protocol = self.select_protocol();
         self.state = State::Syncing;
-        self.until = Some(now + self.rebalance());
-        self.is_gathering = false;
+        self.deadline = Some(now + self.rebalance_timeout());
+        self.in_initial_delay = false;
         let ids: Vec<String> = self.members.keys().cloned().collect();
         for id in ids {
-            self.tell_joined(&id, now);
+            self.send_join_response(&id, now);
         }
     }
 
     /// Handles a join phase that no member has joined: empties the group, or extends the deadline for its static members.
-    pub(super) fn wait_on(&mut self, now: Instant) {
+    pub(super) fn on_no_joins(&mut self, now: Instant) {
         match self.members.is_empty() {
             true => {
                 self.state = State::Empty;
                 self.generation = self.generation.checked_add(1).unwrap_or(1);
                 self.protocol.clear();
                 self.leader.clear();
-                self.until = None;
+                self.deadline = None;
             }
-            false => self.until = Some(now + self.rebalance()),
+            false => self.deadline = Some(now + self.rebalance_timeout()),
         }
     }
 
     /// Selects the protocol that most members prefer, among those that all support.
-    fn elect(&self) -> String {
+    fn select_protocol(&self) -> String {
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.members.values() {
-            let mut liked = member.protocols.iter().map(|protocol| &*protocol.name);
-            if let Some(best) = liked.find(|name| self.members.values().all(|member| member.can(name))) {
+            let mut preferences = member.protocols.iter().map(|protocol| &*protocol.name);
+            if let Some(best) =
+                preferences.find(|name| self.members.values().all(|member| member.supports(name)))
+            {
                 *votes.entry(best).or_default() += 1;
             }
         }
@@ -279,17 +287,17 @@ impl Group {
         elected.map_or_else(String::new, |(name, _)| name.to_owned())
     }
 
-    fn tell_joined(&mut self, id: &str, now: Instant) {
-        let answer = self.joined(id);
+    fn send_join_response(&mut self, id: &str, now: Instant) {
+        let response = self.join_response(id);
         if let Some(member) = self.members.get_mut(id) {
-            member.heard = now;
-            if let Some(tell) = member.joining.take() {
-                let _ = tell.send(answer);
+            member.last_seen = now;
+            if let Some(responder) = member.joining.take() {
+                let _ = responder.send(response);
             }
         }
     }
 
-    fn joined(&self, id: &str) -> JoinGroupResponse {
+    fn join_response(&self, id: &str) -> JoinGroupResponse {
         let metadata = |member: &Member| {
             let mut protocols = member.protocols.iter();
             let elected = protocols.find(|protocol| protocol.name == self.protocol);

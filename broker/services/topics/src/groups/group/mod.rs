@@ -22,9 +22,9 @@ use wire_kafka::{ErrorCode, Reader, Value as _};
 use super::OVERHEAD_BYTES;
 
 /// Minimum interval between checks for expired members.
-const PAUSE: Duration = Duration::from_millis(50);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) type Tell<T> = oneshot::Sender<T>;
+pub(crate) type Responder<T> = oneshot::Sender<T>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum State {
@@ -57,13 +57,13 @@ pub(crate) struct Group {
     leader: String,
     members: BTreeMap<String, Member>,
     /// Member IDs given to clients that must rejoin with them (KIP-394), and their deadlines.
-    promised: BTreeMap<String, Instant>,
+    pending_members: BTreeMap<String, Instant>,
     /// The deadline of the current join or sync phase.
-    until: Option<Instant>,
+    deadline: Option<Instant>,
     /// The initial rebalance delay applies: wait for the deadline even if all known members have joined.
-    is_gathering: bool,
+    in_initial_delay: bool,
     /// The time of the last check for expired members.
-    passed: Option<Instant>,
+    last_expiry_check: Option<Instant>,
     /// The group has changes that must be stored.
     pub(super) is_changed: bool,
 }
@@ -71,13 +71,13 @@ pub(crate) struct Group {
 struct Member {
     instance: Option<String>,
     client: Caller,
-    session: Duration,
-    rebalance: Duration,
+    session_timeout: Duration,
+    rebalance_timeout: Duration,
     protocols: Vec<GroupProtocol>,
     assignment: Bytes,
-    heard: Instant,
-    joining: Option<Tell<JoinGroupResponse>>,
-    syncing: Option<Tell<SyncGroupResponse>>,
+    last_seen: Instant,
+    joining: Option<Responder<JoinGroupResponse>>,
+    syncing: Option<Responder<SyncGroupResponse>>,
 }
 
 /// The client that sent a request.
@@ -93,7 +93,7 @@ pub struct Caller {
 
 /// Identifies a member by member ID and optional instance ID.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Whom<'a> {
+pub(crate) struct MemberRef<'a> {
     pub(crate) member: &'a str,
     pub(crate) instance: Option<&'a str>,
 }
@@ -113,34 +113,39 @@ impl Group {
 
     /// Estimated memory.
     pub(crate) fn bytes(&self) -> usize {
-        let member = |of: &Member| {
-            of.client.client_id.len()
-                + of.instance.as_ref().map_or(0, String::len)
-                + protocol_bytes(&of.protocols)
-                + of.assignment.len()
+        let member = |item: &Member| {
+            item.client.client_id.len()
+                + item.instance.as_ref().map_or(0, String::len)
+                + protocol_bytes(&item.protocols)
+                + item.assignment.len()
         };
         let ids = self
             .members
             .keys()
-            .chain(self.promised.keys())
+            .chain(self.pending_members.keys())
             .map(|id| OVERHEAD_BYTES + id.len());
         self.protocol_type.len() + ids.chain(self.members.values().map(member)).sum::<usize>()
     }
 
     /// Whether the group has neither members nor pending joins.
     pub(crate) fn is_idle(&self) -> bool {
-        self.members.is_empty() && self.promised.is_empty()
+        self.members.is_empty() && self.pending_members.is_empty()
     }
 
     /// Handles `SyncGroup`. The leader's request supplies the assignments for all members.
-    pub(crate) fn sync(&mut self, request: SyncGroupRequest, now: Instant, tell: Tell<SyncGroupResponse>) {
-        self.pass(now);
-        let whom = Whom {
+    pub(crate) fn sync(
+        &mut self,
+        request: SyncGroupRequest,
+        now: Instant,
+        responder: Responder<SyncGroupResponse>,
+    ) {
+        self.expire_members(now);
+        let member_ref = MemberRef {
             member: &request.member,
             instance: request.instance.as_deref(),
         };
-        if let Err(error) = self.check(whom, request.generation, now) {
-            let _ = tell.send(failed(error));
+        if let Err(error) = self.check_generation(member_ref, request.generation, now) {
+            let _ = responder.send(sync_error(error));
             return;
         }
         if request
@@ -148,23 +153,23 @@ impl Group {
             .is_some_and(|name| name != self.protocol_type)
             || request.protocol.is_some_and(|name| name != self.protocol)
         {
-            let _ = tell.send(failed(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
+            let _ = responder.send(sync_error(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
             return;
         }
         match self.state {
             State::Syncing => {
                 if let Some(member) = self.members.get_mut(&request.member) {
-                    member.syncing = Some(tell);
+                    member.syncing = Some(responder);
                 }
                 if self.leader == request.member {
                     self.assign(request.assignments, now);
                 }
             }
             State::Stable => {
-                let _ = tell.send(self.synced(&request.member));
+                let _ = responder.send(self.sync_response(&request.member));
             }
             State::Joining | State::Empty => {
-                let _ = tell.send(failed(ErrorCode::REBALANCE_IN_PROGRESS));
+                let _ = responder.send(sync_error(ErrorCode::REBALANCE_IN_PROGRESS));
             }
         }
     }
@@ -180,20 +185,20 @@ impl Group {
         }
         self.state = State::Stable;
         self.is_changed = true;
-        self.until = None;
+        self.deadline = None;
         let ids: Vec<String> = self.members.keys().cloned().collect();
         for id in ids {
-            let answer = self.synced(&id);
+            let response = self.sync_response(&id);
             if let Some(member) = self.members.get_mut(&id)
-                && let Some(tell) = member.syncing.take()
+                && let Some(responder) = member.syncing.take()
             {
-                member.heard = now;
-                let _ = tell.send(answer);
+                member.last_seen = now;
+                let _ = responder.send(response);
             }
         }
     }
 
-    fn synced(&self, id: &str) -> SyncGroupResponse {
+    fn sync_response(&self, id: &str) -> SyncGroupResponse {
         let assignment = self.members.get(id).map(|member| member.assignment.clone());
         SyncGroupResponse {
             protocol_type: Some(self.protocol_type.clone()),
@@ -204,9 +209,14 @@ impl Group {
     }
 
     /// Handles `Heartbeat`.
-    pub(crate) fn beat(&mut self, whom: Whom<'_>, generation: i32, now: Instant) -> Result<(), ErrorCode> {
-        self.pass(now);
-        self.check(whom, generation, now)?;
+    pub(crate) fn heartbeat(
+        &mut self,
+        member_ref: MemberRef<'_>,
+        generation: i32,
+        now: Instant,
+    ) -> Result<(), ErrorCode> {
+        self.expire_members(now);
+        self.check_generation(member_ref, generation, now)?;
         match self.state {
             State::Joining => Err(ErrorCode::REBALANCE_IN_PROGRESS),
             _ => Ok(()),
@@ -217,15 +227,15 @@ impl Group {
     /// group.
     pub(crate) fn may_commit(
         &mut self,
-        whom: Whom<'_>,
+        member_ref: MemberRef<'_>,
         generation: i32,
         now: Instant,
     ) -> Result<(), ErrorCode> {
-        self.pass(now);
+        self.expire_members(now);
         if generation < 0 && self.members.is_empty() {
             return Ok(());
         }
-        self.check(whom, generation, now)?;
+        self.check_generation(member_ref, generation, now)?;
         match self.state {
             State::Syncing => Err(ErrorCode::REBALANCE_IN_PROGRESS),
             _ => Ok(()),
@@ -233,13 +243,13 @@ impl Group {
     }
 
     /// Handles `LeaveGroup` for one member.
-    pub(crate) fn leave(&mut self, whom: Whom<'_>, now: Instant) -> Result<(), ErrorCode> {
-        self.pass(now);
-        let id = match (whom.member, whom.instance) {
+    pub(crate) fn leave(&mut self, member_ref: MemberRef<'_>, now: Instant) -> Result<(), ErrorCode> {
+        self.expire_members(now);
+        let id = match (member_ref.member, member_ref.instance) {
             ("", Some(instance)) => self.id_of(instance).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?,
-            (member, _) if self.promised.remove(member).is_some() => member.to_owned(),
+            (member, _) if self.pending_members.remove(member).is_some() => member.to_owned(),
             (member, _) => {
-                self.find(whom)?;
+                self.check_member(member_ref)?;
                 member.to_owned()
             }
         };
@@ -249,72 +259,83 @@ impl Group {
 
     fn remove(&mut self, id: &str, now: Instant) {
         let Some(mut member) = self.members.remove(id) else {
-            return self.go_on(now);
+            return self.try_complete_join(now);
         };
-        member.refuse(ErrorCode::UNKNOWN_MEMBER_ID);
+        member.fail_pending(ErrorCode::UNKNOWN_MEMBER_ID);
         self.is_changed = true;
         match self.state {
             State::Empty => {}
             _ if self.members.is_empty() => {
                 self.state = State::Joining;
-                self.wait_on(now);
+                self.on_no_joins(now);
             }
-            _ => self.begin_joining(now),
+            _ => self.start_rebalance(now),
         }
     }
 
     /// Checks that the member exists and is not fenced.
-    fn find(&self, whom: Whom<'_>) -> Result<(), ErrorCode> {
-        if let Some(instance) = whom.instance {
+    fn check_member(&self, member_ref: MemberRef<'_>) -> Result<(), ErrorCode> {
+        if let Some(instance) = member_ref.instance {
             let id = self.id_of(instance).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
-            if id != whom.member {
+            if id != member_ref.member {
                 return Err(ErrorCode::FENCED_INSTANCE_ID);
             }
         }
-        match self.members.contains_key(whom.member) {
+        match self.members.contains_key(member_ref.member) {
             true => Ok(()),
             false => Err(ErrorCode::UNKNOWN_MEMBER_ID),
         }
     }
 
-    fn check(&mut self, whom: Whom<'_>, generation: i32, now: Instant) -> Result<(), ErrorCode> {
-        self.find(whom)?;
+    fn check_generation(
+        &mut self,
+        member_ref: MemberRef<'_>,
+        generation: i32,
+        now: Instant,
+    ) -> Result<(), ErrorCode> {
+        self.check_member(member_ref)?;
         if generation != self.generation {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
-        if let Some(member) = self.members.get_mut(whom.member) {
-            member.heard = now;
+        if let Some(member) = self.members.get_mut(member_ref.member) {
+            member.last_seen = now;
         }
         Ok(())
     }
 
     /// Applies timeouts: removes expired members and ends an overdue join or sync phase.
-    pub(crate) fn pass(&mut self, now: Instant) {
+    pub(crate) fn expire_members(&mut self, now: Instant) {
         // Rate-limited, because every member of a large group triggers this.
-        if self.passed.is_some_and(|passed| now < passed + PAUSE) {
+        if self
+            .last_expiry_check
+            .is_some_and(|last_expiry_check| now < last_expiry_check + EXPIRY_CHECK_INTERVAL)
+        {
             return;
         }
-        self.passed = Some(now);
-        self.promised.retain(|_, until| now < *until);
-        let is_gone = |member: &Member| {
+        self.last_expiry_check = Some(now);
+        self.pending_members.retain(|_, deadline| now < *deadline);
+        let is_expired = |member: &Member| {
             let waits = member.joining.is_some() || member.syncing.is_some();
-            !waits && now >= member.heard + member.session
+            !waits && now >= member.last_seen + member.session_timeout
         };
-        let has_missed_sync = |state: State, until: Option<Instant>, member: &Member| {
-            state == State::Syncing && until.is_some_and(|until| now >= until) && member.syncing.is_none()
+        let has_missed_sync = |state: State, deadline: Option<Instant>, member: &Member| {
+            state == State::Syncing
+                && deadline.is_some_and(|deadline| now >= deadline)
+                && member.syncing.is_none()
         };
-        let (state, until) = (self.state, self.until);
-        let gone = self.members.iter();
-        let gone = gone.filter(|(_, member)| is_gone(member) || has_missed_sync(state, until, member));
-        let gone: Vec<String> = gone.map(|(id, _)| id.clone()).collect();
-        for id in gone {
+        let (state, deadline) = (self.state, self.deadline);
+        let expired = self.members.iter();
+        let expired =
+            expired.filter(|(_, member)| is_expired(member) || has_missed_sync(state, deadline, member));
+        let expired: Vec<String> = expired.map(|(id, _)| id.clone()).collect();
+        for id in expired {
             self.remove(&id, now);
         }
-        self.go_on(now);
+        self.try_complete_join(now);
     }
 
     /// Whether any member subscribes to the topic. An unreadable subscription counts as a match.
-    pub(crate) fn reads(&self, topic: &str) -> bool {
+    pub(crate) fn subscribes_to(&self, topic: &str) -> bool {
         let mut all = self
             .members
             .values()
@@ -347,26 +368,26 @@ impl Member {
     fn metadata(&self, protocol: &str) -> Option<&Bytes> {
         self.protocols
             .iter()
-            .find(|of| of.name == protocol)
-            .map(|of| &of.metadata)
+            .find(|item| item.name == protocol)
+            .map(|item| &item.metadata)
     }
 
-    fn can(&self, protocol: &str) -> bool {
-        self.protocols.iter().any(|of| of.name == protocol)
+    fn supports(&self, protocol: &str) -> bool {
+        self.protocols.iter().any(|item| item.name == protocol)
     }
 
     /// Fails the member's pending join and sync requests.
-    fn refuse(&mut self, error: ErrorCode) {
-        if let Some(tell) = self.joining.take() {
-            let _ = tell.send(JoinGroupResponse {
+    fn fail_pending(&mut self, error: ErrorCode) {
+        if let Some(responder) = self.joining.take() {
+            let _ = responder.send(JoinGroupResponse {
                 error,
                 generation: -1,
                 protocol: Some(String::new()),
                 ..JoinGroupResponse::default()
             });
         }
-        if let Some(tell) = self.syncing.take() {
-            let _ = tell.send(failed(error));
+        if let Some(responder) = self.syncing.take() {
+            let _ = responder.send(sync_error(error));
         }
     }
 }
@@ -378,7 +399,7 @@ fn topics(subscription: &Bytes) -> Option<Vec<String>> {
     Some(topics)
 }
 
-fn failed(error: ErrorCode) -> SyncGroupResponse {
+fn sync_error(error: ErrorCode) -> SyncGroupResponse {
     SyncGroupResponse {
         error,
         protocol_type: Some(String::new()),
@@ -390,6 +411,6 @@ fn failed(error: ErrorCode) -> SyncGroupResponse {
 pub(super) fn protocol_bytes(protocols: &[GroupProtocol]) -> usize {
     protocols
         .iter()
-        .map(|of| size_of::<GroupProtocol>() + of.name.len() + of.metadata.len())
+        .map(|item| size_of::<GroupProtocol>() + item.name.len() + item.metadata.len())
         .sum()
 }

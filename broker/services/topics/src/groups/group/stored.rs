@@ -21,8 +21,8 @@ impl Group {
             instance: member.instance.clone(),
             client_id: member.client.client_id.clone(),
             host: member.client.host.clone(),
-            session_ms: member.session.as_millis() as u32,
-            rebalance_ms: member.rebalance.as_millis() as u32,
+            session_ms: member.session_timeout.as_millis() as u32,
+            rebalance_ms: member.rebalance_timeout.as_millis() as u32,
             protocols: member.protocols.iter().cloned().map(protocol).collect(),
             assignment: member.assignment.clone(),
         });
@@ -50,11 +50,11 @@ impl Group {
                     host: stored.host,
                     ..Caller::default()
                 },
-                session: Duration::from_millis(stored.session_ms.into()),
-                rebalance: Duration::from_millis(stored.rebalance_ms.into()),
+                session_timeout: Duration::from_millis(stored.session_ms.into()),
+                rebalance_timeout: Duration::from_millis(stored.rebalance_ms.into()),
                 protocols: stored.protocols.into_iter().map(protocol).collect(),
                 assignment: stored.assignment,
-                heard: now,
+                last_seen: now,
                 joining: None,
                 syncing: None,
             };
@@ -70,7 +70,7 @@ impl Group {
             ..Self::default()
         };
         if !stored.is_stable {
-            group.begin_joining(now);
+            group.start_rebalance(now);
         }
         group
     }

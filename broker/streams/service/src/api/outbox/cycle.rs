@@ -7,18 +7,18 @@ use crate::command::StreamId;
 use crate::config::{Retention, StreamConfig};
 use crate::handle::StreamRef;
 use crate::matching::overlap;
-use crate::meta::Placed;
+use crate::meta::StreamRecord;
 
 impl Streams {
     /// The streams that fill up, directly or through others, while `stream` takes no copies. A copy from `stream` to one of
     /// them closes a [cycle](crate::command::Cycle). It visits all streams of the account.
     pub fn upstream(&self, stream: &StreamRef) -> Vec<StreamId> {
-        let may_wait = |placed: &&Arc<Placed>| {
-            placed.config.republish.is_some() || placed.config.retention != Retention::Limits
+        let may_wait = |record: &&Arc<StreamRecord>| {
+            record.config.republish.is_some() || record.config.retention != Retention::Limits
         };
-        let (start, mut unvisited) = self.meta.with(|names| {
-            let candidates = names.of_account(stream.account()).filter(may_wait);
-            (names.get(stream.id()), candidates.cloned().collect::<Vec<_>>())
+        let (start, mut unvisited) = self.meta.with(|catalog| {
+            let candidates = catalog.in_account(stream.account()).filter(may_wait);
+            (catalog.get(stream.id()), candidates.cloned().collect::<Vec<_>>())
         });
         let mut pending = Vec::from_iter(start);
         let mut found = Vec::new();

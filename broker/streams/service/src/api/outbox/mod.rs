@@ -9,13 +9,13 @@ use mainstem_record::{Native, Origin, Record};
 
 use crate::command::Command;
 use crate::error::Error;
+use crate::events::StreamEvents;
 use crate::handle::StreamRef;
 use crate::keys::outbox::OutboxRow;
 use crate::machine::View;
-use crate::metadata::reconcile::done;
-use crate::outlet::Outlet;
+use crate::metadata::reconcile::into_result;
 use crate::types::StoredMessage;
-use crate::unpack::{Found, Unpacked, find};
+use crate::unpack::{EntryRecord, Unpacked, find};
 use crate::{Streams, from_storage};
 
 /// A committed message that is to be republished.
@@ -54,24 +54,24 @@ impl Streams {
     #[crate::boxed]
     pub async fn read_outbox(&self, stream: &StreamRef, seq: u64) -> Result<(Vec<Outgoing>, u64), Error> {
         let (id, mut seen) = (stream.id(), None);
-        let mut growth = self.growth(stream.account(), stream.name())?;
+        let mut growth = self.watch_growth(stream.account(), stream.name())?;
         loop {
-            let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
-            let look = |view: &mut View| {
+            let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
+            let query = |view: &mut View| {
                 Ok((
                     view.outbox(id, seq).map_err(from_storage)?,
                     view.stream(id).ok_or(Error::NotAvailable)?.last_seq,
                 ))
             };
-            let (rows, last_seq) = lane.look(look).await?;
-            drop(lane);
+            let (rows, last_seq) = replica.lookup(query).await?;
+            drop(replica);
             if !rows.is_empty() {
                 return self.expand_outbox(rows, seq).await;
             }
             if seen.replace(last_seq) == Some(last_seq) {
                 return Err(Error::NotAvailable);
             }
-            growth.reaches(last_seq + 1).await;
+            growth.wait_for_seq(last_seq + 1).await;
         }
     }
 
@@ -94,10 +94,10 @@ impl Streams {
                 through = seq;
                 continue;
             }
-            let outlet = Arc::clone(&self.outlet);
+            let events = Arc::clone(&self.events);
             let unpacked = self
                 .readers
-                .decompress(move || unpack(&*outlet, &value, seq, through))
+                .decompress(move || unpack(&*events, &value, seq, through))
                 .await?;
             let (more, through) = unpacked.unwrap_or((Vec::new(), seq));
             messages.extend(more);
@@ -113,7 +113,7 @@ impl Streams {
     #[crate::boxed]
     pub async fn trim_outbox(&self, stream: &StreamRef, seq: u64) -> Result<(), Error> {
         let stream = stream.id();
-        done(
+        into_result(
             self.command(stream, &Command::Republished { stream, seq })
                 .await?,
         )
@@ -122,17 +122,22 @@ impl Streams {
 
 /// Unpacks the next messages after sequence `after` from a batch that ends at `last_seq`. Also returns the last sequence
 /// covered.
-fn unpack(outlet: &dyn Outlet, value: &[u8], last_seq: u64, after: u64) -> Option<(Vec<Outgoing>, u64)> {
+fn unpack(
+    events: &dyn StreamEvents,
+    value: &[u8],
+    last_seq: u64,
+    after: u64,
+) -> Option<(Vec<Outgoing>, u64)> {
     let row = OutboxRow::decode(value).ok()?;
     let Record::Batch(batch) = row.record else {
         return None;
     };
     let before = last_seq.checked_sub(batch.messages.max(1).into())?;
     let mut part = u32::try_from(after.saturating_sub(before)).ok()?;
-    let (unpacked, mut messages) = (Unpacked::new(outlet, &batch, part), Vec::new());
+    let (unpacked, mut messages) = (Unpacked::new(events, &batch, part), Vec::new());
     while let Some(ordinal) = unpacked.ordinal(part) {
         let seq = before + u64::from(part) + 1;
-        if let Ok(Found::Message(native)) = find(&unpacked.entry, ordinal as usize) {
+        if let Ok(EntryRecord::Message(native)) = find(&unpacked.entry, ordinal as usize) {
             let previous_seq = if part == 0 { row.previous_seq } else { seq - 1 };
             messages.push(Outgoing::new(&row, (seq, previous_seq), &unpacked.entry, &native));
         }

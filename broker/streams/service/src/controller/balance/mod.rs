@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::meta::{GroupRecord, Members, NodeRecord, NodeState};
-use crate::peers::Led;
+use crate::peers::LeaderReport;
 
 #[cfg(test)]
 mod tests;
@@ -15,11 +15,11 @@ mod zones;
 pub(super) use zones::badly_spread;
 
 /// Maximum groups being reassigned at once for a drain or zone spread. Each copies all its data.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_REASSIGNMENTS: usize = 4;
 
 /// A planned change to one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum GroupChange {
     Members {
         group: u32,
         to: BTreeSet<u64>,
@@ -31,67 +31,67 @@ pub(crate) enum Change {
 }
 
 /// The cluster state that plans are based on.
-pub(crate) struct View<'a> {
+pub(crate) struct Rebalancer<'a> {
     pub(crate) members: &'a Members,
     /// The report of each group that has a leader.
-    pub(crate) led: &'a BTreeMap<u32, Led>,
+    pub(crate) reports: &'a BTreeMap<u32, LeaderReport>,
     pub(crate) connected: &'a BTreeSet<u64>,
     /// Groups that hold streams.
     pub(crate) used: &'a BTreeSet<u32>,
 }
 
-impl View<'_> {
+impl Rebalancer<'_> {
     /// Plans the urgent changes, for all groups at once: drops permanently removed members, and adds replacements where nodes
     /// are available.
-    pub(crate) fn repairs(&self) -> Vec<Change> {
+    pub(crate) fn repairs(&self) -> Vec<GroupChange> {
         let mut loads = self.loads();
         let groups = self.members.groups();
         groups
             .filter_map(|group| {
                 let change = self.repair(group, &loads)?;
-                count(&mut loads, group, &change);
+                add_load(&mut loads, group, &change);
                 Some(change)
             })
             .collect()
     }
 
-    fn repair(&self, group: &GroupRecord, loads: &BTreeMap<u64, usize>) -> Option<Change> {
-        let (mut to, gone): (BTreeSet<u64>, BTreeSet<u64>) =
-            group.members.iter().partition(|id| self.members.is_there(**id));
-        if gone.is_empty() && to.len() >= group.replicas {
+    fn repair(&self, group: &GroupRecord, loads: &BTreeMap<u64, usize>) -> Option<GroupChange> {
+        let (mut to, removed): (BTreeSet<u64>, BTreeSet<u64>) =
+            group.members.iter().partition(|id| self.members.is_member(**id));
+        if removed.is_empty() && to.len() >= group.replicas {
             return None;
         }
         if to.is_empty() {
             // Fall back to surviving voters, if any. Data held only by removed nodes is lost, and its group is not recreated
             // empty.
-            let voters = self.led.get(&group.id).map(|led| &led.voters);
+            let voters = self.reports.get(&group.id).map(|report| &report.voters);
             let left = voters.into_iter().flatten();
-            to.extend(left.filter(|id| self.members.is_there(**id)));
+            to.extend(left.filter(|id| self.members.is_member(**id)));
             if to.is_empty() {
                 let is_empty = !self.used.contains(&group.id);
-                return is_empty.then_some(Change::Remove { group: group.id });
+                return is_empty.then_some(GroupChange::Remove { group: group.id });
             }
         }
         while to.len() < group.replicas {
-            let leaving = gone.iter().next().copied();
+            let leaving = removed.iter().next().copied();
             let Some(next) = self.substitute(&to, group.replicas, leaving, loads) else {
                 break;
             };
             to.insert(next);
         }
-        (to != group.members).then_some(Change::Members { group: group.id, to })
+        (to != group.members).then_some(GroupChange::Members { group: group.id, to })
     }
 
     /// Plans the next move of a group off a draining or leaving node, if one is possible now.
-    pub(crate) fn departure(&self) -> Option<Change> {
-        if self.moving() >= AT_ONCE {
+    pub(crate) fn next_departure(&self) -> Option<GroupChange> {
+        if self.moving_count() >= MAX_CONCURRENT_REASSIGNMENTS {
             return None;
         }
         let loads = self.loads();
         let groups = self.members.groups();
         groups.filter(|group| self.is_settled(group)).find_map(|group| {
-            let is_to_go = |id: &&u64| self.members.is_there(**id) && !self.members.is_active(**id);
-            let leaving = *group.members.iter().find(is_to_go)?;
+            let is_departing = |id: &&u64| self.members.is_member(**id) && !self.members.is_active(**id);
+            let leaving = *group.members.iter().find(is_departing)?;
             self.depart(group, leaving, self.members.state(leaving), &loads)
         })
     }
@@ -103,11 +103,11 @@ impl View<'_> {
         leaving: u64,
         state: NodeState,
         loads: &BTreeMap<u64, usize>,
-    ) -> Option<Change> {
+    ) -> Option<GroupChange> {
         let is_single = group.members.len() == 1;
         let is_used = self.used.contains(&group.id);
         if is_single && !is_used {
-            return Some(Change::Remove { group: group.id });
+            return Some(GroupChange::Remove { group: group.id });
         }
         let mut to = group.members.clone();
         match self.substitute(&group.members, group.replicas, Some(leaving), loads) {
@@ -115,11 +115,11 @@ impl View<'_> {
             // Fewer replicas are better than one on a node that is about to be shut down.
             None if !is_single && state == NodeState::Leaving => {}
             // The empty group is recreated once there are enough nodes.
-            None if !is_used => return Some(Change::Remove { group: group.id }),
+            None if !is_used => return Some(GroupChange::Remove { group: group.id }),
             None => return None,
         }
         to.remove(&leaving);
-        Some(Change::Members { group: group.id, to })
+        Some(GroupChange::Members { group: group.id, to })
     }
 
     /// Returns the groups that could not leave `node` if it were in `state`: no other node can take them, or the assigned one is
@@ -130,11 +130,11 @@ impl View<'_> {
             if group.members.contains(&node) {
                 return self.depart(group, node, state, &loads).is_none();
             }
-            let Some(led) = self.led.get(&group.id) else {
+            let Some(report) = self.reports.get(&group.id) else {
                 return false;
             };
-            let is_missing = |id: &u64| !self.connected.contains(id) && !led.voters.contains(id);
-            led.voters.contains(&node) && group.members.iter().any(is_missing)
+            let is_missing = |id: &u64| !self.connected.contains(id) && !report.voters.contains(id);
+            report.voters.contains(&node) && group.members.iter().any(is_missing)
         };
         let stuck = self.members.groups().filter(is_stuck);
         stuck.map(|group| group.id).collect()
@@ -142,22 +142,22 @@ impl View<'_> {
 
     /// Plans the next move that evens out the number of replicas per node. Returns `None` if they are even, or while any group
     /// is moving.
-    pub(crate) fn evening(&self) -> Option<Change> {
-        if self.moving() > 0 {
+    pub(crate) fn next_balancing_move(&self) -> Option<GroupChange> {
+        if self.moving_count() > 0 {
             return None;
         }
         let loads = self.loads();
-        let able = || {
-            let able = self.members.active().map(|node| node.id);
-            able.filter(|id| self.connected.contains(id))
+        let eligible = || {
+            let eligible = self.members.active().map(|node| node.id);
+            eligible.filter(|id| self.connected.contains(id))
         };
         let load = |id: &u64| loads.get(id).copied().unwrap_or(0);
-        let mut full: Vec<u64> = able().collect();
-        full.sort_by_key(|id| (Reverse(load(id)), *id));
-        let mut empty = full.clone();
-        empty.sort_by_key(|id| (load(id), *id));
-        for from in &full {
-            for to in empty.iter().take_while(|to| load(to) + 2 <= load(from)) {
+        let mut most_loaded: Vec<u64> = eligible().collect();
+        most_loaded.sort_by_key(|id| (Reverse(load(id)), *id));
+        let mut least_loaded = most_loaded.clone();
+        least_loaded.sort_by_key(|id| (load(id), *id));
+        for from in &most_loaded {
+            for to in least_loaded.iter().take_while(|to| load(to) + 2 <= load(from)) {
                 let fits = |group: &&Arc<GroupRecord>| {
                     let members = &group.members;
                     group.replicas > 1
@@ -167,9 +167,9 @@ impl View<'_> {
                         && self.is_settled(group)
                 };
                 if let Some(group) = self.members.groups().find(fits) {
-                    return Some(Change::Members {
+                    return Some(GroupChange::Members {
                         group: group.id,
-                        to: exchanged(group, *from, *to),
+                        to: with_replaced(group, *from, *to),
                     });
                 }
             }
@@ -178,36 +178,37 @@ impl View<'_> {
     }
 
     /// Plans to replace node `leaving` in a group. Returns `None` if no other node is in a suitable zone.
-    pub(crate) fn remap(&self, group: &GroupRecord, leaving: u64) -> Option<Change> {
+    pub(crate) fn remap(&self, group: &GroupRecord, leaving: u64) -> Option<GroupChange> {
         let next = self.substitute(&group.members, group.replicas, Some(leaving), &self.loads())?;
-        let to = exchanged(group, leaving, next);
+        let to = with_replaced(group, leaving, next);
         self.keeps_spread(group, leaving, next)
-            .then_some(Change::Members { group: group.id, to })
+            .then_some(GroupChange::Members { group: group.id, to })
     }
 
     /// Counts the groups that have a leader but do not match their record yet.
-    pub(crate) fn moving(&self) -> usize {
-        let is_led = |group: &&Arc<GroupRecord>| self.led.contains_key(&group.id);
-        let groups = self.members.groups().filter(is_led);
+    pub(crate) fn moving_count(&self) -> usize {
+        let has_leader = |group: &&Arc<GroupRecord>| self.reports.contains_key(&group.id);
+        let groups = self.members.groups().filter(has_leader);
         groups.filter(|group| !self.is_settled(group)).count()
     }
 
     /// Whether the group has a leader, and its membership matches its record.
     fn is_settled(&self, group: &GroupRecord) -> bool {
-        self.led
-            .get(&group.id)
-            .is_some_and(|led| led.is_settled && led.voters == group.members && led.learners.is_empty())
+        self.reports.get(&group.id).is_some_and(|report| {
+            report.is_settled && report.voters == group.members && report.learners.is_empty()
+        })
     }
 
     /// Counts the groups that have or are assigned a replica on the node, according to their record or their leader.
     pub(crate) fn replicas_on(&self, node: u64) -> usize {
         let groups = self.members.groups();
-        let has = |group: &&Arc<GroupRecord>| {
-            let led = self.led.get(&group.id);
+        let has_replica = |group: &&Arc<GroupRecord>| {
+            let report = self.reports.get(&group.id);
             group.members.contains(&node)
-                || led.is_some_and(|led| led.voters.contains(&node) || led.learners.contains(&node))
+                || report
+                    .is_some_and(|report| report.voters.contains(&node) || report.learners.contains(&node))
         };
-        groups.filter(has).count()
+        groups.filter(has_replica).count()
     }
 
     /// Picks the node for a new replica. It prefers a zone with room, then the node most similar to the leaving one (by name and
@@ -225,21 +226,21 @@ impl View<'_> {
             .filter(|id| Some(*id) != leaving)
             .collect();
         let leaving = leaving.and_then(|id| self.members.node(id));
-        let able = self
+        let eligible = self
             .members
             .active()
             .filter(|node| self.connected.contains(&node.id) && !members.contains(&node.id));
         let rank = |node: &&Arc<NodeRecord>| {
-            let is_heir = leaving
+            let is_replacement = leaving
                 .is_some_and(|leaving| (&leaving.name, &leaving.address) == (&node.name, &node.address));
             let tags = leaving.map_or(0, |leaving| {
                 leaving.tags.iter().filter(|tag| node.tags.contains(tag)).count()
             });
             let load = loads.get(&node.id).copied().unwrap_or(0);
             let is_full = self.members.is_zone_full(node.id, &staying, replicas);
-            (is_full, Reverse(is_heir), Reverse(tags), load, node.id)
+            (is_full, Reverse(is_replacement), Reverse(tags), load, node.id)
         };
-        able.min_by_key(rank).map(|node| node.id)
+        eligible.min_by_key(rank).map(|node| node.id)
     }
 
     /// Counts each node's replicas. Single-replica groups count only if they hold streams, since every node has some.
@@ -256,14 +257,14 @@ impl View<'_> {
 }
 
 /// Returns the group's members with `to` in place of `from`.
-fn exchanged(group: &GroupRecord, from: u64, to: u64) -> BTreeSet<u64> {
+fn with_replaced(group: &GroupRecord, from: u64, to: u64) -> BTreeSet<u64> {
     let staying = group.members.iter().copied().filter(|id| *id != from);
     staying.chain([to]).collect()
 }
 
 /// Adds a planned change to `loads`, so that later changes prefer other nodes.
-fn count(loads: &mut BTreeMap<u64, usize>, group: &GroupRecord, change: &Change) {
-    if let Change::Members { to, .. } = change {
+fn add_load(loads: &mut BTreeMap<u64, usize>, group: &GroupRecord, change: &GroupChange) {
+    if let GroupChange::Members { to, .. } = change {
         for id in to.difference(&group.members) {
             *loads.entry(*id).or_default() += 1;
         }

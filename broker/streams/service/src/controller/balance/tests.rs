@@ -1,4 +1,4 @@
-use mainstem_storage::Kept;
+use mainstem_storage::Durability;
 use proptest::prelude::*;
 
 use super::*;
@@ -8,7 +8,7 @@ use crate::meta::NodeRecord;
 /// A model cluster whose groups adopt their recorded members at once, if they have a quorum.
 struct Cluster {
     members: Members,
-    led: BTreeMap<u32, Led>,
+    reports: BTreeMap<u32, LeaderReport>,
     connected: BTreeSet<u64>,
     used: BTreeSet<u32>,
 }
@@ -17,12 +17,12 @@ impl Cluster {
     fn new(nodes: u64) -> Self {
         let mut cluster = Self {
             members: Members::default(),
-            led: BTreeMap::new(),
+            reports: BTreeMap::new(),
             connected: BTreeSet::new(),
             used: BTreeSet::new(),
         };
         (1..=nodes).for_each(|id| cluster.add(id));
-        cluster.fill();
+        cluster.create_missing_groups();
         cluster.used = cluster.members.groups().map(|group| group.id).collect();
         cluster
     }
@@ -36,47 +36,50 @@ impl Cluster {
         self.connected.insert(id);
     }
 
-    fn fill(&mut self) {
-        for plan::Wanted { kept, members } in plan::missing(&self.members, 2) {
+    fn create_missing_groups(&mut self) {
+        for plan::PlannedGroup { durability, members } in plan::missing(&self.members, 2) {
             let id = self.members.next_group();
-            self.members.put_group(GroupRecord::new(id, kept, members));
+            self.members.put_group(GroupRecord::new(id, durability, members));
         }
-        self.settle();
+        self.converge();
     }
 
-    fn settle(&mut self) {
+    fn converge(&mut self) {
         let groups: Vec<_> = self.members.groups().cloned().collect();
         for group in groups {
-            let before = self.led.get(&group.id).map_or(&group.founders, |led| &led.voters);
+            let before = self
+                .reports
+                .get(&group.id)
+                .map_or(&group.initial_voters, |report| &report.voters);
             let has_quorum =
                 |voters: &BTreeSet<u64>| voters.intersection(&self.connected).count() * 2 > voters.len();
             if !has_quorum(before) {
-                self.led.remove(&group.id);
+                self.reports.remove(&group.id);
             } else if has_quorum(&group.members) {
-                let led = Led {
+                let report = LeaderReport {
                     group: group.id,
                     term: 1,
                     voters: group.members.clone(),
                     learners: BTreeSet::new(),
                     is_settled: true,
                 };
-                self.led.insert(group.id, led);
+                self.reports.insert(group.id, report);
             }
         }
     }
 
-    fn view(&self) -> View<'_> {
-        View {
+    fn rebalancer(&self) -> Rebalancer<'_> {
+        Rebalancer {
             members: &self.members,
-            led: &self.led,
+            reports: &self.reports,
             connected: &self.connected,
             used: &self.used,
         }
     }
 
-    fn take(&mut self, change: Change) {
+    fn apply(&mut self, change: GroupChange) {
         match change {
-            Change::Members { group, to } => {
+            GroupChange::Members { group, to } => {
                 let record = self.members.group(group).unwrap();
                 assert!(!to.is_empty() && to.len() <= record.replicas, "{to:?}");
                 let record = GroupRecord {
@@ -85,35 +88,35 @@ impl Cluster {
                 };
                 self.members.put_group(record);
             }
-            Change::Remove { group } => {
+            GroupChange::Remove { group } => {
                 assert!(!self.used.contains(&group), "it holds streams");
                 self.members.remove_group(group);
-                self.led.remove(&group);
+                self.reports.remove(&group);
             }
         }
     }
 
     /// Applies plans until none is left. Returns the number of changes.
-    fn run(&mut self, is_evened: bool) -> usize {
+    fn run(&mut self, balances: bool) -> usize {
         let mut changes = 0;
         loop {
-            let mut next = self.view().repairs();
-            next.extend(self.view().departure().filter(|_| next.is_empty()));
+            let mut next = self.rebalancer().repairs();
+            next.extend(self.rebalancer().next_departure().filter(|_| next.is_empty()));
             if next.is_empty() {
                 next = self
-                    .view()
-                    .spreading(&badly_spread(&self.members, |group| self.used.contains(&group)));
+                    .rebalancer()
+                    .zone_moves(&badly_spread(&self.members, |group| self.used.contains(&group)));
             }
-            if next.is_empty() && is_evened {
-                next.extend(self.view().evening());
+            if next.is_empty() && balances {
+                next.extend(self.rebalancer().next_balancing_move());
             }
             if next.is_empty() {
                 return changes;
             }
             changes += next.len();
             assert!(changes < 2000, "it does not end");
-            next.into_iter().for_each(|change| self.take(change));
-            self.settle();
+            next.into_iter().for_each(|change| self.apply(change));
+            self.converge();
         }
     }
 
@@ -123,12 +126,12 @@ impl Cluster {
     }
 
     fn replicas_of(&self, id: u64) -> usize {
-        self.view().replicas_on(id)
+        self.rebalancer().replicas_on(id)
     }
 }
 
 #[test]
-fn a_draining_node_gets_empty() {
+fn draining_node_loses_all_replicas() {
     let mut cluster = Cluster::new(4);
     cluster.members.set_state(2, NodeState::Draining);
     cluster.run(false);
@@ -143,7 +146,7 @@ fn a_draining_node_gets_empty() {
 }
 
 #[test]
-fn of_three_none_can_be_drained_but_one_can_leave() {
+fn three_node_cluster_allows_leaving_but_not_draining() {
     let mut cluster = Cluster::new(3);
     cluster.members.set_state(2, NodeState::Draining);
     cluster.run(false);
@@ -163,8 +166,8 @@ fn of_three_none_can_be_drained_but_one_can_leave() {
 }
 
 #[test]
-fn what_has_nowhere_to_go_is_known_before() {
-    let stuck = |cluster: &Cluster, state| cluster.view().stuck_on(2, state).len();
+fn stuck_groups_are_reported_before_a_drain() {
+    let stuck = |cluster: &Cluster, state| cluster.rebalancer().stuck_on(2, state).len();
     let mut cluster = Cluster::new(3);
     let shared = cluster.members.groups().filter(|group| group.replicas == 3);
     assert_eq!(stuck(&cluster, NodeState::Draining), shared.count());
@@ -176,7 +179,7 @@ fn what_has_nowhere_to_go_is_known_before() {
 }
 
 #[test]
-fn a_replica_waits_for_the_node_that_is_to_take_it() {
+fn group_is_stuck_while_its_new_member_is_offline() {
     let mut cluster = Cluster::new(3);
     cluster.add(4);
     cluster.members.set_state(2, NodeState::Draining);
@@ -189,18 +192,31 @@ fn a_replica_waits_for_the_node_that_is_to_take_it() {
     let shared = cluster.used.iter().copied().find(is_shared).unwrap();
     // The record is changed, but the group has not adopted it yet.
     let to = [1, 3, 4].into();
-    cluster.take(Change::Members { group: shared, to });
-    assert!(!cluster.view().stuck_on(2, NodeState::Draining).contains(&shared));
+    cluster.apply(GroupChange::Members { group: shared, to });
+    assert!(
+        !cluster
+            .rebalancer()
+            .stuck_on(2, NodeState::Draining)
+            .contains(&shared)
+    );
     cluster.connected.remove(&4);
-    assert!(cluster.view().stuck_on(2, NodeState::Draining).contains(&shared));
+    assert!(
+        cluster
+            .rebalancer()
+            .stuck_on(2, NodeState::Draining)
+            .contains(&shared)
+    );
 }
 
 #[test]
-fn groups_without_streams_keep_no_node_from_being_drained() {
+fn empty_groups_do_not_block_a_drain() {
     let mut cluster = Cluster::new(5);
     cluster.used.clear();
     cluster.members.set_state(2, NodeState::Draining);
-    assert_eq!(cluster.view().stuck_on(2, NodeState::Draining), BTreeSet::new());
+    assert_eq!(
+        cluster.rebalancer().stuck_on(2, NodeState::Draining),
+        BTreeSet::new()
+    );
     cluster.run(false);
     assert_eq!(cluster.replicas_of(2), 0);
     let fives = |cluster: &Cluster| {
@@ -209,16 +225,16 @@ fn groups_without_streams_keep_no_node_from_being_drained() {
     };
     assert_eq!(fives(&cluster), 0);
     cluster.members.set_state(2, NodeState::Active);
-    cluster.fill();
+    cluster.create_missing_groups();
     assert_ne!(fives(&cluster), 0, "they are made again");
 }
 
 #[test]
-fn what_only_a_dead_node_had_is_not_made_anew() {
+fn groups_of_a_lost_node_are_not_recreated_empty() {
     let mut cluster = Cluster::new(3);
     cluster.connected.remove(&1);
     cluster.members.set_state(1, NodeState::Gone);
-    cluster.settle();
+    cluster.converge();
     cluster.run(false);
     let own = cluster
         .members
@@ -231,7 +247,7 @@ fn what_only_a_dead_node_had_is_not_made_anew() {
 }
 
 #[test]
-fn the_node_that_comes_back_under_another_number_takes_the_place() {
+fn node_rejoining_with_a_new_id_inherits_its_replicas() {
     let mut cluster = Cluster::new(5);
     let before: Vec<_> = cluster.members.groups().cloned().collect();
     cluster.connected.remove(&3);
@@ -242,7 +258,7 @@ fn the_node_that_comes_back_under_another_number_takes_the_place() {
     });
     cluster.connected.insert(9);
     cluster.members.set_state(3, NodeState::Gone);
-    cluster.settle();
+    cluster.converge();
     cluster.run(false);
     for group in before.iter().filter(|group| group.replicas > 1) {
         let swap = |id: &u64| if *id == 3 { 9 } else { *id };
@@ -256,7 +272,7 @@ fn a_fourth_node_gets_its_share() {
     let mut cluster = Cluster::new(3);
     cluster.add(4);
     cluster.run(true);
-    let loads = cluster.view().loads();
+    let loads = cluster.rebalancer().loads();
     let shared = |id| {
         let groups = cluster.members.groups();
         groups
@@ -274,7 +290,7 @@ fn a_memory_group_moves_like_the_others() {
     let memory = cluster
         .members
         .groups()
-        .filter(|group| group.kept == Kept::Memory);
+        .filter(|group| group.durability == Durability::Memory);
     let members: Vec<_> = memory.map(|group| group.members.clone()).collect();
     assert!(!members.is_empty() && members.iter().all(|members| *members == [2].into()));
 }
@@ -283,7 +299,7 @@ proptest! {
     /// For any node states and outages, planning terminates, removed nodes are dropped from all groups with a surviving member,
     /// and no group loses its quorum.
     #[test]
-    fn changes_end_and_cost_no_quorum(
+    fn planning_terminates_and_preserves_quorums(
         nodes in 1_u64..8,
         states in proptest::collection::vec((1_u64..8, 0_u8..4, any::<bool>()), 0..4),
         fresh in 0_u64..3,
@@ -304,15 +320,15 @@ proptest! {
             }
         }
         (0..fresh).for_each(|more| cluster.add(100 + more));
-        cluster.settle();
-        let led_before: BTreeSet<u32> = cluster.led.keys().copied().collect();
+        cluster.converge();
+        let led_before: BTreeSet<u32> = cluster.reports.keys().copied().collect();
         cluster.run(true);
         prop_assert_eq!(cluster.run(true), 0, "it is stable");
         for group in cluster.members.groups() {
             if led_before.contains(&group.id) {
-                prop_assert!(cluster.led.contains_key(&group.id), "{:?} lost its quorum", group);
+                prop_assert!(cluster.reports.contains_key(&group.id), "{:?} lost its quorum", group);
             }
-            let there = group.members.iter().filter(|id| cluster.members.is_there(**id)).count();
+            let there = group.members.iter().filter(|id| cluster.members.is_member(**id)).count();
             let is_lost = there == 0;
             prop_assert!(is_lost || there == group.members.len(), "{:?}", group);
         }
@@ -324,7 +340,7 @@ proptest! {
     fn new_groups_survive_any_zone(zones in "[abc]{0,3}abc[abc]{0,3}") {
         let mut cluster = Cluster::new(0);
         cluster.members.put_zones(&zones);
-        cluster.fill();
+        cluster.create_missing_groups();
         prop_assert!(cluster.survives_any_zone());
     }
 
@@ -340,7 +356,7 @@ proptest! {
         prop_assert!(cluster.survives_any_zone());
         cluster.members.set_state(1, NodeState::Draining);
         cluster.run(true);
-        cluster.fill();
+        cluster.create_missing_groups();
         prop_assert!(cluster.survives_any_zone());
     }
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{AT_ONCE, Change, View, count, exchanged};
+use super::{GroupChange, MAX_CONCURRENT_REASSIGNMENTS, Rebalancer, add_load, with_replaced};
 use crate::meta::{GroupRecord, Members};
 
 /// Returns the groups that could be spread better over zones, and unused ones of a size that cannot survive the loss of a zone.
@@ -24,9 +24,9 @@ pub(crate) fn badly_spread(members: &Members, is_used: impl Fn(u32) -> bool) -> 
         .collect()
 }
 
-impl View<'_> {
+impl Rebalancer<'_> {
     /// Plans the next changes to [`badly_spread`] groups, those with streams first. A group with an offline member is skipped.
-    pub(crate) fn spreading(&self, groups: &BTreeSet<u32>) -> Vec<Change> {
+    pub(crate) fn zone_moves(&self, groups: &BTreeSet<u32>) -> Vec<GroupChange> {
         let mut loads = self.loads();
         let used_first = groups.intersection(self.used).chain(groups.difference(self.used));
         used_first
@@ -34,33 +34,33 @@ impl View<'_> {
             .filter(|group| self.is_settled(group) && group.members.is_subset(self.connected))
             .filter_map(|group| {
                 let change = self.spread(group, &loads)?;
-                count(&mut loads, group, &change);
+                add_load(&mut loads, group, &change);
                 Some(change)
             })
-            .take(AT_ONCE.saturating_sub(self.moving()))
+            .take(MAX_CONCURRENT_REASSIGNMENTS.saturating_sub(self.moving_count()))
             .collect()
     }
 
-    fn spread(&self, group: &GroupRecord, loads: &BTreeMap<u64, usize>) -> Option<Change> {
+    fn spread(&self, group: &GroupRecord, loads: &BTreeMap<u64, usize>) -> Option<GroupChange> {
         let nodes = self.members.active_by_zone();
         if !self.used.contains(&group.id) && self.members.three_are_safer(&nodes, group.replicas) {
-            return Some(Change::Remove { group: group.id });
+            return Some(GroupChange::Remove { group: group.id });
         }
         let excess = self.members.zone_excess(&group.members);
         let (from, to) = nodes
             .into_iter()
             .filter(|to| self.connected.contains(to) && !group.members.contains(to))
             .flat_map(|to| group.members.iter().map(move |from| (*from, to)))
-            .filter(|(from, to)| self.members.zone_excess(&exchanged(group, *from, *to)) < excess)
+            .filter(|(from, to)| self.members.zone_excess(&with_replaced(group, *from, *to)) < excess)
             .min_by_key(|(from, to)| (loads.get(to), Reverse(loads.get(from))))?;
-        Some(Change::Members {
+        Some(GroupChange::Members {
             group: group.id,
-            to: exchanged(group, from, to),
+            to: with_replaced(group, from, to),
         })
     }
 
     /// Whether the group is spread at least as well with `to` in place of `from`.
     pub(super) fn keeps_spread(&self, group: &GroupRecord, from: u64, to: u64) -> bool {
-        self.members.zone_excess(&exchanged(group, from, to)) <= self.members.zone_excess(&group.members)
+        self.members.zone_excess(&with_replaced(group, from, to)) <= self.members.zone_excess(&group.members)
     }
 }

@@ -1,14 +1,14 @@
 //! Encoding of requests and responses between nodes. Each begins with a version.
 
-mod answer;
-mod question;
+mod request;
+mod response;
 
 use mainstem_record::{Reader, Truncated};
 
-pub(crate) use self::answer::{Answered, Body, decode_answered, encode_answered};
-pub(crate) use self::question::Question;
+pub(crate) use self::request::PeerRequest;
+pub(crate) use self::response::{PeerResponse, ResponseBody, decode_response, encode_response};
 use crate::config::InvalidConfig;
-use crate::meta::Invalid;
+use crate::meta::InvalidMetadata;
 
 const VERSION: u8 = 1;
 
@@ -30,7 +30,7 @@ pub(crate) enum Malformed {
     #[error("string is not valid UTF-8")]
     Text,
     #[error(transparent)]
-    Names(#[from] Invalid),
+    Metadata(#[from] InvalidMetadata),
     #[error(transparent)]
     Config(#[from] InvalidConfig),
     #[error(transparent)]
@@ -44,9 +44,9 @@ fn version(bytes: &mut Reader<'_>) -> Result<(), Malformed> {
     }
 }
 
-fn count(bytes: &mut Reader<'_>, most: u64) -> Result<u64, Malformed> {
+fn count(bytes: &mut Reader<'_>, max: u64) -> Result<u64, Malformed> {
     let count = bytes.varint()?;
-    match count <= most {
+    match count <= max {
         true => Ok(count),
         false => Err(Malformed::Count),
     }
@@ -65,9 +65,9 @@ mod tests {
     use super::*;
     use crate::command::{Outcome, StreamId};
     use crate::error::Error;
-    use crate::meta::{Changed, NodeRecord};
-    use crate::peers::Led;
-    use crate::peers::guest::{Captured, Captures};
+    use crate::meta::{MetaChange, NodeRecord};
+    use crate::peers::LeaderReport;
+    use crate::peers::client_only::{CapturePage, CapturedSubjects};
     use crate::types::StreamInfo;
 
     fn outcome() -> impl Strategy<Value = Outcome> {
@@ -79,7 +79,7 @@ mod tests {
                 total: "-1".into()
             }),
             any::<u64>().prop_map(|removed| Outcome::Done { removed }),
-            any::<u64>().prop_map(|removed| Outcome::Partly { removed }),
+            any::<u64>().prop_map(|removed| Outcome::Partial { removed }),
             any::<u64>().prop_map(|last| Outcome::Refused(Error::WrongLastSequence { last })),
             "[a-z ]{0,9}".prop_map(|text| Outcome::Refused(Error::StoreBroken(text.into()))),
         ]
@@ -87,7 +87,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn questions_are_read_as_they_were_written(
+        fn requests_round_trip(
             group: u32,
             term: u64,
             published: bool,
@@ -97,79 +97,79 @@ mod tests {
         ) {
             let mut end = 0;
             let ends = commands.iter().map(|command| { end += command.len() as u32; end }).collect();
-            for question in [
-                Question::Propose { group, term, published, commands: commands.concat(), ends },
-                Question::Names(body.clone().into()),
-                Question::Describe(ids.clone()),
-                Question::Front(body.into()),
-                Question::Leader { group },
-                Question::Hold { group },
-                Question::Counts { group },
-                Question::Led,
-                Question::Named(ids),
-                Question::Captured { version: term, after: StreamId(term), most: 9 },
-                Question::Join(NodeRecord { id: 7, name: "n".into(), ..NodeRecord::default() }),
+            for request in [
+                PeerRequest::Propose { group, term, published, commands: commands.concat(), ends },
+                PeerRequest::ProposeMetadata(body.clone().into()),
+                PeerRequest::Describe(ids.clone()),
+                PeerRequest::Front(body.into()),
+                PeerRequest::Leader { group },
+                PeerRequest::PinLeadership { group },
+                PeerRequest::IsMember { group },
+                PeerRequest::LedGroups,
+                PeerRequest::ConfirmStreams(ids),
+                PeerRequest::ListCaptures { version: term, after: StreamId(term), limit: 9 },
+                PeerRequest::Join(NodeRecord { id: 7, name: "n".into(), ..NodeRecord::default() }),
             ] {
-                prop_assert_eq!(Question::decode(&question.encode()).unwrap(), question);
+                prop_assert_eq!(PeerRequest::decode(&request.encode()).unwrap(), request);
             }
         }
 
         #[test]
-        fn answers_are_read_as_they_were_written(outcomes in proptest::collection::vec(outcome(), 0..9)) {
+        fn responses_round_trip(outcomes in proptest::collection::vec(outcome(), 0..9)) {
             for answered in [
-                Answered::Done(outcomes),
-                Answered::Refused(Error::WrongLastMsgId { last: "x".into() }),
-                Answered::NotLeader,
-                Answered::Unknown,
+                PeerResponse::Done(outcomes),
+                PeerResponse::Refused(Error::WrongLastMsgId { last: "x".into() }),
+                PeerResponse::NotLeader,
+                PeerResponse::Unknown,
             ] {
-                let read = decode_answered::<Vec<Outcome>>(&encode_answered(&answered)).unwrap();
+                let read = decode_response::<Vec<Outcome>>(&encode_response(&answered)).unwrap();
                 prop_assert_eq!(read, answered);
             }
         }
 
         #[test]
-        fn groups_are_read_as_they_were_written(
+        fn leader_reports_round_trip(
             group: u32,
             term: u64,
             is_settled: bool,
             voters in proptest::collection::btree_set(any::<u64>(), 0..6),
             learners in proptest::collection::btree_set(any::<u64>(), 0..6),
         ) {
-            let led = vec![Led { group, term, voters, learners, is_settled }];
-            let read = decode_answered::<Vec<Led>>(&encode_answered(&Answered::Done(led.clone()))).unwrap();
-            prop_assert_eq!(read, Answered::Done(led));
+            let led = vec![LeaderReport { group, term, voters, learners, is_settled }];
+            let read = decode_response::<Vec<LeaderReport>>(&encode_response(&PeerResponse::Done(led.clone()))).unwrap();
+            prop_assert_eq!(read, PeerResponse::Done(led));
         }
 
         #[test]
-        fn captures_are_read_as_they_were_written(
+        fn capture_pages_round_trip(
             version: u64,
             streams in proptest::collection::vec((any::<u64>(), ".{0,9}", proptest::collection::vec(".{0,9}", 0..4)), 0..6),
         ) {
-            let captured = |(id, account, subjects): (u64, String, Vec<String>)| Captured {
+            let captured = |(id, account, subjects): (u64, String, Vec<String>)| CapturedSubjects {
                 stream: StreamId(id),
                 account: account.into(),
                 subjects: subjects.into_iter().map(Into::into).collect(),
             };
-            let captures = Captures { version, streams: streams.into_iter().map(captured).collect() };
-            let read = decode_answered::<Captures>(&encode_answered(&Answered::Done(captures.clone()))).unwrap();
-            prop_assert_eq!(read, Answered::Done(captures));
+            let captures = CapturePage { version, streams: streams.into_iter().map(captured).collect() };
+            let read = decode_response::<CapturePage>(&encode_response(&PeerResponse::Done(captures.clone()))).unwrap();
+            prop_assert_eq!(read, PeerResponse::Done(captures));
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
-            let _ = Question::decode(&bytes.clone().into());
-            let _ = decode_answered::<Vec<Outcome>>(&bytes);
-            let _ = decode_answered::<Vec<(StreamId, StreamInfo)>>(&bytes);
-            let _ = decode_answered::<Changed>(&bytes);
-            let _ = decode_answered::<Captures>(&bytes);
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
+            let _ = PeerRequest::decode(&bytes.clone().into());
+            let _ = decode_response::<Vec<Outcome>>(&bytes);
+            let _ = decode_response::<Vec<(StreamId, StreamInfo)>>(&bytes);
+            let _ = decode_response::<MetaChange>(&bytes);
+            let _ = decode_response::<CapturePage>(&bytes);
         }
     }
 
     #[test]
-    fn an_error_of_a_newer_version_is_an_error() {
+    fn unknown_error_decodes_as_not_available() {
         let mut bytes = vec![VERSION, 1];
         bytes.put_bytes(br#""NeverHeardOf""#);
-        let read = decode_answered::<Vec<Outcome>>(&bytes).unwrap();
-        assert_eq!(read, Answered::Refused(Error::NotAvailable));
+        let read = decode_response::<Vec<Outcome>>(&bytes).unwrap();
+        assert_eq!(read, PeerResponse::Refused(Error::NotAvailable));
     }
 }

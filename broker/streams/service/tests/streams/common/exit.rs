@@ -11,7 +11,7 @@ const THREADS: [&str; 5] = ["cleaner", "reader", "state-flush", "log-writer", "l
 
 /// Registers the exit handler. Call it after a store is open: handlers run in reverse order, so it then runs before RocksDB's
 /// destructors.
-pub fn after_stores() {
+pub fn wait_for_store_threads_at_exit() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         // SAFETY: the function lives as long as the process, and does not unwind.
@@ -22,14 +22,14 @@ pub fn after_stores() {
 #[allow(clippy::disallowed_methods, reason = "all other work has ended")]
 extern "C" fn await_threads() {
     for _ in 0..500 {
-        if !is_any_there() {
+        if !is_store_thread_running() {
             return;
         }
         sleep(Duration::from_millis(10));
     }
 }
 
-fn is_any_there() -> bool {
+fn is_store_thread_running() -> bool {
     let threads = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let mut names = threads.filter_map(|thread| fs::read_to_string(thread.path().join("comm")).ok());
     names.any(|name| THREADS.contains(&name.trim_end()))

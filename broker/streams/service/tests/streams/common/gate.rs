@@ -5,13 +5,15 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstem_storage::{Bounds, Cleaned, Done, Entry, GroupId, Kept, Liveness, LogStore, Note, StorageError};
+use mainstem_storage::{
+    Bounds, CleanStats, Completion, Durability, Entry, GroupId, Liveness, LogStore, Note, StorageError,
+};
 use tokio::sync::watch;
 
 /// A blocked read proceeds after this long, in case it blocks the task that would release it.
-const PATIENCE: Duration = Duration::from_secs(10);
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub struct Gate {
+pub struct GatedLog {
     log: Arc<dyn LogStore>,
     state: Mutex<State>,
     opened: Condvar,
@@ -23,14 +25,14 @@ pub struct Gate {
 struct State {
     is_closed: bool,
     /// Entries below this index count as on disk.
-    old: u64,
+    on_disk_below: u64,
     read: std::collections::HashSet<u64>,
-    gave_up: bool,
+    timed_out: bool,
     /// Appends fail.
     is_broken: bool,
 }
 
-impl Gate {
+impl GatedLog {
     pub fn new(log: Arc<dyn LogStore>) -> Arc<Self> {
         Arc::new(Self {
             log,
@@ -44,7 +46,7 @@ impl Gate {
     pub fn close(&self, group: GroupId) {
         let mut state = self.state.lock().unwrap();
         state.is_closed = true;
-        state.old = self.log.bounds(group).next;
+        state.on_disk_below = self.log.bounds(group).next;
         state.read.clear();
         self.reads.send_replace(0);
     }
@@ -60,28 +62,28 @@ impl Gate {
     }
 
     /// Waits until an old entry is being read.
-    pub async fn reached(&self) {
+    pub async fn wait_for_read(&self) {
         self.reads.subscribe().wait_for(|reads| *reads > 0).await.unwrap();
     }
 
     /// Whether a blocked read timed out instead of being released.
-    pub fn gave_up(&self) -> bool {
-        self.state.lock().unwrap().gave_up
+    pub fn timed_out(&self) -> bool {
+        self.state.lock().unwrap().timed_out
     }
 }
 
-impl LogStore for Gate {
+impl LogStore for GatedLog {
     fn get(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
         let mut state = self.state.lock().unwrap();
-        if index < state.old {
+        if index < state.on_disk_below {
             self.reads.send_modify(|reads| *reads += 1);
             let waiting = self
                 .opened
-                .wait_timeout_while(state, PATIENCE, |state| state.is_closed);
+                .wait_timeout_while(state, BLOCK_TIMEOUT, |state| state.is_closed);
             let timeout;
             (state, timeout) = waiting.unwrap();
             if timeout.timed_out() {
-                (state.gave_up, state.is_closed) = (true, false);
+                (state.timed_out, state.is_closed) = (true, false);
             }
             state.read.insert(index);
         }
@@ -89,15 +91,15 @@ impl LogStore for Gate {
         self.log.get(group, index)
     }
 
-    fn get_held(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
+    fn get_cached(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
         let state = self.state.lock().unwrap();
-        match index < state.old && !state.read.contains(&index) {
-            true => Err(StorageError::OnDisk),
+        match index < state.on_disk_below && !state.read.contains(&index) {
+            true => Err(StorageError::NotCached),
             false => self.log.get(group, index),
         }
     }
 
-    fn open_group(&self, group: GroupId, kept: Kept) -> Result<(), StorageError> {
+    fn open_group(&self, group: GroupId, kept: Durability) -> Result<(), StorageError> {
         self.log.open_group(group, kept)
     }
 
@@ -105,26 +107,26 @@ impl LogStore for Gate {
         self.log.is_full()
     }
 
-    fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
+    fn append(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
         match self.state.lock().unwrap().is_broken {
             true => done(Err(StorageError::Io("the disk is gone".into()))),
             false => self.log.append(group, entries, done),
         }
     }
 
-    fn truncate(&self, group: GroupId, from: u64, done: Done) {
+    fn truncate(&self, group: GroupId, from: u64, done: Completion) {
         self.log.truncate(group, from, done);
     }
 
-    fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Done) {
+    fn purge(&self, group: GroupId, first: u64, note: Bytes, done: Completion) {
         self.log.purge(group, first, note, done);
     }
 
-    fn set_note(&self, group: GroupId, note: Note, value: Bytes, done: Done) {
+    fn set_note(&self, group: GroupId, note: Note, value: Bytes, done: Completion) {
         self.log.set_note(group, note, value, done);
     }
 
-    fn remove_note(&self, group: GroupId, note: Note, done: Done) {
+    fn remove_note(&self, group: GroupId, note: Note, done: Completion) {
         self.log.remove_note(group, note, done);
     }
 
@@ -140,7 +142,7 @@ impl LogStore for Gate {
         self.log.durable(group)
     }
 
-    fn sync(&self, group: GroupId, done: Done) {
+    fn sync(&self, group: GroupId, done: Completion) {
         self.log.sync(group, done);
     }
 
@@ -155,7 +157,7 @@ impl LogStore for Gate {
     fn clean(
         &self,
         checkpoint: &mut dyn FnMut() -> Result<(), StorageError>,
-    ) -> Result<Cleaned, StorageError> {
+    ) -> Result<CleanStats, StorageError> {
         self.log.clean(checkpoint)
     }
 }

@@ -19,19 +19,20 @@ use mainstem_storage::{LogStore, StateStore, Storage, StorageError};
 use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, StreamConfig};
 use mainstem_streams::{
-    Ack, AckKind, Action, Advisory, Cause, Clock, Cluster, ConsumerInfo, ConsumerRef, DeadLetters, Delivery,
-    Error, FrontId, InfoOptions, Options, Outlet, Parts, PublishBatch, Published, PullRequest, QueuePolicy,
-    Room, Said, Sleep, Status, Stored, StreamInfo, StreamRef, Streams, Target,
+    Ack, AckKind, Action, Advisory, Cause, Clock, ClusterSetup, ConsumerInfo, ConsumerInput, ConsumerRef,
+    DeadLetters, Delivery, DeliveryCapacity, Error, FrontId, InfoOptions, Options, PublishBatch, Published,
+    PullRequest, QueuePolicy, ServiceParts, Sleep, Status, Stored, StreamEvents, StreamInfo, StreamRef,
+    Streams, Target,
 };
 use parking_lot::Mutex;
 
 pub const ACCOUNT: &str = "A";
 
 /// Timeout for anything that a test expects to happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Got {
+pub struct Delivered {
     pub to: String,
     pub subject: String,
     pub payload: String,
@@ -49,18 +50,18 @@ pub struct Recorder {
 
 #[derive(Default)]
 struct Recorded {
-    got: Vec<Got>,
+    deliveries: Vec<Delivered>,
     statuses: Vec<(String, Status)>,
     published: HashMap<u64, Result<Stored, Error>>,
     /// The frontend that got each publish's outcome.
-    told: HashMap<u64, FrontId>,
+    notified_fronts: HashMap<u64, FrontId>,
     confirmed: Vec<String>,
-    passed_on: Vec<(String, Said)>,
+    forwarded: Vec<(String, ConsumerInput)>,
     advisories: Vec<Advisory>,
     captures: HashMap<String, Vec<String>>,
-    deaf: HashSet<String>,
+    unsubscribed: HashSet<String>,
     letters: Vec<(u64, Cause)>,
-    died: u64,
+    dead_count: u64,
     /// Leaves dead letters unsettled.
     refuses_letters: bool,
     wakers: Vec<Waker>,
@@ -75,10 +76,10 @@ impl Recorder {
         }
     }
 
-    async fn wait<R>(&self, what: &str, mut look: impl FnMut(&mut Recorded) -> Option<R>) -> R {
+    async fn wait<R>(&self, what: &str, mut check: impl FnMut(&mut Recorded) -> Option<R>) -> R {
         let waiting = std::future::poll_fn(|cx| {
             let mut state = self.state.lock();
-            match look(&mut state) {
+            match check(&mut state) {
                 Some(found) => Poll::Ready(found),
                 None => {
                     state.wakers.push(cx.waker().clone());
@@ -86,16 +87,16 @@ impl Recorder {
                 }
             }
         });
-        match tokio::time::timeout(PATIENCE, waiting).await {
+        match tokio::time::timeout(TIMEOUT, waiting).await {
             Ok(found) => found,
             Err(_) => panic!("waited in vain for {what}"),
         }
     }
 
     /// Waits for the next `count` deliveries, and removes them.
-    pub async fn take(&self, count: usize) -> Vec<Got> {
+    pub async fn take(&self, count: usize) -> Vec<Delivered> {
         self.wait(&format!("{count} messages"), |state| {
-            (state.got.len() >= count).then(|| state.got.drain(..count).collect())
+            (state.deliveries.len() >= count).then(|| state.deliveries.drain(..count).collect())
         })
         .await
     }
@@ -115,8 +116,8 @@ impl Recorder {
     }
 
     /// Returns the frontend that got a publish's outcome.
-    pub fn told(&self, number: u64) -> Option<FrontId> {
-        self.state.lock().told.get(&number).copied()
+    pub fn notified_front(&self, number: u64) -> Option<FrontId> {
+        self.state.lock().notified_fronts.get(&number).copied()
     }
 
     pub async fn confirmation(&self) -> String {
@@ -124,8 +125,8 @@ impl Recorder {
     }
 
     /// Waits for consumer input that this node forwarded to the leader.
-    pub async fn passed_on(&self) -> (String, Said) {
-        self.wait("what is passed on", |state| state.passed_on.pop())
+    pub async fn forwarded(&self) -> (String, ConsumerInput) {
+        self.wait("what is passed on", |state| state.forwarded.pop())
             .await
     }
 
@@ -144,7 +145,7 @@ impl Recorder {
 
     /// Whether all recorded deliveries have been taken.
     pub fn is_quiet(&self) -> bool {
-        self.state.lock().got.is_empty()
+        self.state.lock().deliveries.is_empty()
     }
 
     pub fn captured(&self, stream: &str) -> Option<Vec<String>> {
@@ -157,7 +158,7 @@ impl Recorder {
     }
 
     /// Waits for at least one dead letter, and takes all of them.
-    pub async fn some_letters(&self) -> Vec<(u64, Cause)> {
+    pub async fn wait_for_letters(&self) -> Vec<(u64, Cause)> {
         self.wait("dead letters", |state| {
             (!state.letters.is_empty()).then(|| std::mem::take(&mut state.letters))
         })
@@ -165,8 +166,8 @@ impl Recorder {
     }
 
     /// Returns the number of messages reported as dead.
-    pub fn died(&self) -> u64 {
-        self.state.lock().died
+    pub fn dead_count(&self) -> u64 {
+        self.state.lock().dead_count
     }
 
     /// Sets whether dead letters are left unsettled.
@@ -175,11 +176,11 @@ impl Recorder {
     }
 
     /// Sets whether a subject is reported as having no subscribers.
-    pub fn set_deaf(&self, subject: &str, deaf: bool) {
+    pub fn set_unsubscribed(&self, subject: &str, is_unsubscribed: bool) {
         self.change(|state| {
-            match deaf {
-                true => state.deaf.insert(subject.into()),
-                false => state.deaf.remove(subject),
+            match is_unsubscribed {
+                true => state.unsubscribed.insert(subject.into()),
+                false => state.unsubscribed.remove(subject),
             };
         });
     }
@@ -189,20 +190,22 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-impl Outlet for Recorder {
-    fn deliver(&self, to: &Target, _consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> Room {
+impl StreamEvents for Recorder {
+    fn deliver(&self, to: &Target, _consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
         self.change(|state| {
-            state.got.extend(deliveries.iter().map(|delivery| Got {
-                to: text(&to.subject),
-                subject: text(delivery.subject),
-                payload: text(delivery.payload),
-                seq: delivery.stream_seq,
-                consumer_seq: delivery.consumer_seq,
-                delivered: delivery.delivered,
-                pending: delivery.pending,
-            }));
+            state
+                .deliveries
+                .extend(deliveries.iter().map(|delivery| Delivered {
+                    to: text(&to.subject),
+                    subject: text(delivery.subject),
+                    payload: text(delivery.payload),
+                    seq: delivery.stream_seq,
+                    consumer_seq: delivery.consumer_seq,
+                    delivered: delivery.delivered,
+                    pending: delivery.pending,
+                }));
         });
-        Room::More
+        DeliveryCapacity::Available
     }
 
     fn status(&self, to: &Target, _consumer: &ConsumerRef, status: &Status) {
@@ -214,7 +217,7 @@ impl Outlet for Recorder {
     }
 
     fn has_interest(&self, _account: &str, subject: &[u8]) -> bool {
-        !self.state.lock().deaf.contains(&text(subject))
+        !self.state.lock().unsubscribed.contains(&text(subject))
     }
 
     fn published(&self, front: FrontId, _account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
@@ -223,8 +226,8 @@ impl Outlet for Recorder {
                 let number = outcome.ticket.try_into().map(u64::from_le_bytes).unwrap();
                 let is_known = outcome.result != Err(Error::OutcomeUnknown);
                 assert!(is_known || front != FrontId::NATS, "{number} has no outcome");
-                let told = state.told.insert(number, front);
-                assert_eq!(told, None, "{number} was answered twice");
+                let previous = state.notified_fronts.insert(number, front);
+                assert_eq!(previous, None, "{number} was answered twice");
                 state.published.insert(number, outcome.result);
             }
         });
@@ -234,9 +237,9 @@ impl Outlet for Recorder {
         self.change(|state| state.confirmed.push(text(&reply)));
     }
 
-    fn pass_on(&self, consumer: &ConsumerRef, said: Said) {
+    fn forward_to_leader(&self, consumer: &ConsumerRef, input: ConsumerInput) {
         let name = consumer.name().to_string();
-        self.change(|state| state.passed_on.push((name, said)));
+        self.change(|state| state.forwarded.push((name, input)));
     }
 
     fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
@@ -254,18 +257,18 @@ impl Outlet for Recorder {
             max_msgs: number("max_msgs"),
             max_bytes: number("max_bytes"),
             max_deliver: number("max_deliver"),
-            keeps_dead: stream.metadata.contains_key("keeps_dead"),
+            has_dead_letter_target: stream.metadata.contains_key("keeps_dead"),
             ..QueuePolicy::default()
         }
     }
 
-    fn urgent_subjects(&self, stream: &StreamConfig) -> Vec<Box<str>> {
+    fn priority_subjects(&self, stream: &StreamConfig) -> Vec<Box<str>> {
         let urgent = stream.metadata.get("urgent");
         urgent.map_or_else(Vec::new, |urgent| urgent.split(' ').map(Into::into).collect())
     }
 
-    fn died(&self, _queue: &ConsumerRef, _cause: Cause, count: u64) {
-        self.change(|state| state.died += count);
+    fn on_dead_messages(&self, _queue: &ConsumerRef, _cause: Cause, count: u64) {
+        self.change(|state| state.dead_count += count);
     }
 
     fn dead_letters(&self, mut letters: DeadLetters) {
@@ -287,14 +290,19 @@ impl Outlet for Recorder {
     }
 
     /// Test batches are space-separated words. A `?` stands for an unreadable message.
-    fn unpack(&self, batch: &Batch<'_>, from: u32, show: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>) {
+    fn unpack(
+        &self,
+        batch: &Batch<'_>,
+        from: u32,
+        visit: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
+    ) {
         for (number, word) in (0..).zip(batch.data.split(|byte| *byte == b' ')) {
             let message = Native {
                 subject: batch.subject,
                 payload: word,
                 ..Native::default()
             };
-            if number >= from && word != b"?" && show(number, message).is_break() {
+            if number >= from && word != b"?" && visit(number, message).is_break() {
                 return;
             }
         }
@@ -343,7 +351,7 @@ impl Clock for ManualClock {
     }
 
     /// Short waits, such as the proposer's linger, elapse at once so that tests need not advance the clock for them.
-    fn moment_until(&self, until_ns: u64) -> Sleep {
+    fn precise_sleep_until(&self, until_ns: u64) -> Sleep {
         let rest_ns = until_ns.saturating_sub(self.steady_ns());
         self.advance(Duration::from_nanos(rest_ns));
         Box::pin(std::future::ready(()))
@@ -362,7 +370,7 @@ impl Clock for ManualClock {
     }
 }
 
-fn options_of(cluster: &Cluster) -> Options {
+fn options_of(cluster: &ClusterSetup) -> Options {
     let raft = mainstem_raft::Options {
         node_id: cluster.transport.node_id(),
         ..mainstem_raft::Options::default()
@@ -388,18 +396,18 @@ impl Store {
 }
 
 /// The service under test, with its store, clock and recorder.
-pub struct Bench {
+pub struct Harness {
     pub streams: Arc<Streams>,
-    pub outlet: Arc<Recorder>,
+    pub recorder: Arc<Recorder>,
     pub clock: Arc<ManualClock>,
     store: Store,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     options: Options,
     segment_bytes: u64,
-    numbers: std::sync::atomic::AtomicU64,
+    next_ticket: std::sync::atomic::AtomicU64,
 }
 
-impl Bench {
+impl Harness {
     pub async fn new() -> Self {
         Self::with(Options::default()).await
     }
@@ -409,8 +417,8 @@ impl Bench {
     }
 
     pub async fn with_segments(options: Options, segment_bytes: u64) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        Self::open(folder, options, ManualClock::new(), segment_bytes, None).await
+        let dir = tempfile::tempdir().unwrap();
+        Self::open(dir, options, ManualClock::new(), segment_bytes, None).await
     }
 
     /// Starts on a simulated disk without latency. `log` may wrap the log store.
@@ -424,71 +432,71 @@ impl Bench {
         log: impl FnOnce(Arc<dyn LogStore>) -> Arc<dyn LogStore>,
     ) -> Self {
         let SimStorage { log: stored, state } = SimStorage::open(&disk).unwrap();
-        let (streams, outlet) = start(log(stored), state, &Options::default(), &clock, None).await;
+        let (streams, recorder) = start(log(stored), state, &Options::default(), &clock, None).await;
         Self {
             streams,
-            outlet,
+            recorder,
             clock,
             store: Store::Simulated(disk),
-            folder: tempfile::tempdir().unwrap(),
+            dir: tempfile::tempdir().unwrap(),
             options: Options::default(),
             segment_bytes: 0,
-            numbers: std::sync::atomic::AtomicU64::new(1),
+            next_ticket: std::sync::atomic::AtomicU64::new(1),
         }
     }
 
     /// Starts a cluster node in a new directory.
-    pub async fn of_cluster(cluster: Cluster) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+    pub async fn in_cluster(cluster: ClusterSetup) -> Self {
+        let dir = tempfile::tempdir().unwrap();
         let segment_bytes = mainstem_storage::Options::default().segment_bytes;
         let options = options_of(&cluster);
-        Self::open(folder, options, ManualClock::new(), segment_bytes, Some(cluster)).await
+        Self::open(dir, options, ManualClock::new(), segment_bytes, Some(cluster)).await
     }
 
     /// Stops a cluster node, and returns its data directory.
-    pub async fn leave(self) -> tempfile::TempDir {
+    pub async fn stop_node(self) -> tempfile::TempDir {
         self.streams.shutdown().await;
         let Self {
             streams,
-            outlet,
+            recorder,
             store,
-            folder,
+            dir,
             segment_bytes,
             ..
         } = self;
-        drop((streams, outlet));
+        drop((streams, recorder));
         store.close();
-        drop(open_store(&folder, segment_bytes).await);
-        folder
+        drop(open_store(&dir, segment_bytes).await);
+        dir
     }
 
     /// Restarts a cluster node in its data directory.
-    pub async fn come_back(folder: tempfile::TempDir, cluster: Cluster) -> Self {
+    pub async fn restart_node(dir: tempfile::TempDir, cluster: ClusterSetup) -> Self {
         let segment_bytes = mainstem_storage::Options::default().segment_bytes;
         let options = options_of(&cluster);
-        Self::open(folder, options, ManualClock::new(), segment_bytes, Some(cluster)).await
+        Self::open(dir, options, ManualClock::new(), segment_bytes, Some(cluster)).await
     }
 
     async fn open(
-        folder: tempfile::TempDir,
+        dir: tempfile::TempDir,
         options: Options,
         clock: Arc<ManualClock>,
         segment_bytes: u64,
-        cluster: Option<Cluster>,
+        cluster: Option<ClusterSetup>,
     ) -> Self {
-        let storage = open_store(&folder, segment_bytes).await;
+        let storage = open_store(&dir, segment_bytes).await;
         let (log, state) = (Arc::clone(&storage.log), Arc::clone(&storage.state));
-        let (streams, outlet) = start(log, state, &options, &clock, cluster).await;
-        exit::after_stores();
+        let (streams, recorder) = start(log, state, &options, &clock, cluster).await;
+        exit::wait_for_store_threads_at_exit();
         Self {
             streams,
-            outlet,
+            recorder,
             clock,
             store: Store::Files(storage),
-            folder,
+            dir,
             options,
             segment_bytes,
-            numbers: std::sync::atomic::AtomicU64::new(1),
+            next_ticket: std::sync::atomic::AtomicU64::new(1),
         }
     }
 
@@ -502,23 +510,23 @@ impl Bench {
         self.streams.shutdown().await;
         let Self {
             streams,
-            outlet,
+            recorder,
             clock,
             store,
-            folder,
+            dir,
             options,
             segment_bytes,
             ..
         } = self;
-        drop((streams, outlet));
+        drop((streams, recorder));
         match store {
             Store::Simulated(disk) => return Self::on_disk(disk, clock, |log| log).await,
             store => store.close(),
         }
         // Opening succeeds only once the old service has released the store.
-        drop(open_store(&folder, segment_bytes).await);
-        change(folder.path()).await;
-        Self::open(folder, options, clock, segment_bytes, None).await
+        drop(open_store(&dir, segment_bytes).await);
+        change(dir.path()).await;
+        Self::open(dir, options, clock, segment_bytes, None).await
     }
 
     /// Stops the service before its directory is deleted.
@@ -536,15 +544,15 @@ impl Bench {
 
     /// Simulates a crash by starting on a copy of the live directory.
     pub async fn crash(self) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         // Read the watermark first: if it were newer than the copied log, entries would count as lost.
-        let watermark = std::fs::read(self.folder.path().join("watermark")).unwrap();
-        copy_folder(self.folder.path(), folder.path());
-        std::fs::write(folder.path().join("watermark"), watermark).unwrap();
+        let watermark = std::fs::read(self.dir.path().join("watermark")).unwrap();
+        copy_dir(self.dir.path(), dir.path());
+        std::fs::write(dir.path().join("watermark"), watermark).unwrap();
         let (options, clock) = (self.options.clone(), Arc::clone(&self.clock));
         let segment_bytes = self.segment_bytes;
         drop(self);
-        Self::open(folder, options, clock, segment_bytes, None).await
+        Self::open(dir, options, clock, segment_bytes, None).await
     }
 
     pub async fn stream(&self, name: &str, change: impl FnOnce(&mut StreamConfig)) -> StreamInfo {
@@ -606,16 +614,16 @@ impl Bench {
         conditions: Conditions<'_>,
     ) -> Result<Stored, Error> {
         let number = self.send(stream, subject, payload, conditions);
-        self.outlet.outcome(number).await
+        self.recorder.outcome(number).await
     }
 
     /// Publishes without waiting, and returns the ticket number.
     pub fn send(&self, stream: &str, subject: &str, payload: &str, conditions: Conditions<'_>) -> u64 {
-        self.send_of(FrontId::NATS, stream, subject, payload, conditions)
+        self.send_from(FrontId::NATS, stream, subject, payload, conditions)
     }
 
     /// Like [`send`](Self::send), from the given frontend.
-    pub fn send_of(
+    pub fn send_from(
         &self,
         front: FrontId,
         stream: &str,
@@ -634,7 +642,7 @@ impl Bench {
     }
 
     /// Stores words as one batch record, and returns the sequence of the last.
-    pub async fn publish_whole(&self, stream: &str, subject: &str, words: &str) -> u64 {
+    pub async fn publish_batch(&self, stream: &str, subject: &str, words: &str) -> u64 {
         let record = Record::Batch(Batch {
             origin: Origin::KAFKA,
             messages: words.split(' ').count() as u32,
@@ -643,7 +651,7 @@ impl Bench {
             data: words.as_bytes(),
         });
         let number = self.send_record(FrontId::KAFKA, stream, record, Conditions::default());
-        self.outlet.outcome(number).await.unwrap().seq
+        self.recorder.outcome(number).await.unwrap().seq
     }
 
     fn send_record(
@@ -654,9 +662,11 @@ impl Bench {
         conditions: Conditions<'_>,
     ) -> u64 {
         let stream = self.streams.find(ACCOUNT, stream).unwrap();
-        let number = self.numbers.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let number = self
+            .next_ticket
+            .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let message = Publish { conditions, record };
-        let mut batch = PublishBatch::of(front);
+        let mut batch = PublishBatch::for_front(front);
         let mut publishing = batch.to(&stream, 1, 0).unwrap();
         publishing.push(&message, &number.to_le_bytes());
         batch.send();
@@ -669,7 +679,7 @@ impl Bench {
             .map(|number| self.send(stream, subject, &number.to_string(), Conditions::default()))
             .collect();
         for number in numbers {
-            self.outlet.outcome(number).await.unwrap();
+            self.recorder.outcome(number).await.unwrap();
         }
     }
 
@@ -693,25 +703,32 @@ impl Bench {
         self.streams.pull(ACCOUNT, stream, consumer, request).unwrap();
     }
 
-    pub fn ack(&self, stream: &str, consumer: &str, got: &Got, kind: AckKind) {
-        self.ack_with(stream, consumer, got, kind, None);
+    pub fn ack(&self, stream: &str, consumer: &str, delivery: &Delivered, kind: AckKind) {
+        self.ack_with(stream, consumer, delivery, kind, None);
     }
 
     /// Acknowledges a message, and waits for the commit.
-    pub async fn ack_sync(&self, stream: &str, consumer: &str, got: &Got) {
-        let reply = format!("ack.{}", got.seq);
-        self.ack_with(stream, consumer, got, AckKind::Ack, Some(&reply));
-        assert_eq!(self.outlet.confirmation().await, reply);
+    pub async fn ack_sync(&self, stream: &str, consumer: &str, delivery: &Delivered) {
+        let reply = format!("ack.{}", delivery.seq);
+        self.ack_with(stream, consumer, delivery, AckKind::Ack, Some(&reply));
+        assert_eq!(self.recorder.confirmation().await, reply);
     }
 
-    pub fn ack_with(&self, stream: &str, consumer: &str, got: &Got, kind: AckKind, reply: Option<&str>) {
+    pub fn ack_with(
+        &self,
+        stream: &str,
+        consumer: &str,
+        delivery: &Delivered,
+        kind: AckKind,
+        reply: Option<&str>,
+    ) {
         let ack = Ack {
             kind,
-            stream_seq: got.seq,
-            consumer_seq: got.consumer_seq,
-            delivered: got.delivered,
+            stream_seq: delivery.seq,
+            consumer_seq: delivery.consumer_seq,
+            delivered: delivery.delivered,
             reply: reply.map(|reply| Bytes::copy_from_slice(reply.as_bytes())),
-            asker: Bytes::new(),
+            requester: Bytes::new(),
         };
         self.streams.ack(ACCOUNT, stream, consumer, ack).unwrap();
     }
@@ -734,7 +751,7 @@ impl Bench {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        if tokio::time::timeout(PATIENCE, waiting).await.is_err() {
+        if tokio::time::timeout(TIMEOUT, waiting).await.is_err() {
             panic!("waited in vain until {what}");
         }
     }
@@ -745,27 +762,27 @@ async fn start(
     state: Arc<dyn StateStore>,
     options: &Options,
     clock: &Arc<ManualClock>,
-    cluster: Option<Cluster>,
+    cluster: Option<ClusterSetup>,
 ) -> (Arc<Streams>, Arc<Recorder>) {
-    let outlet = Arc::new(Recorder::default());
-    let parts = Parts {
+    let recorder = Arc::new(Recorder::default());
+    let parts = ServiceParts {
         log,
         state,
         options: options.clone(),
-        outlet: Arc::clone(&outlet) as Arc<dyn Outlet>,
+        events: Arc::clone(&recorder) as Arc<dyn StreamEvents>,
         clock: Arc::clone(clock) as Arc<dyn Clock>,
         cluster,
     };
-    (Streams::start(parts).await.unwrap(), outlet)
+    (Streams::start(parts).await.unwrap(), recorder)
 }
 
-fn copy_folder(from: &std::path::Path, to: &std::path::Path) {
+fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let copy = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             std::fs::create_dir(&copy).unwrap();
-            copy_folder(&entry.path(), &copy);
+            copy_dir(&entry.path(), &copy);
         } else {
             std::fs::copy(entry.path(), copy).unwrap();
         }
@@ -773,22 +790,22 @@ fn copy_folder(from: &std::path::Path, to: &std::path::Path) {
 }
 
 /// Opens the store, retrying while the tasks of a stopped service still hold its lock.
-async fn open_store(folder: &tempfile::TempDir, segment_bytes: u64) -> Storage {
+async fn open_store(dir: &tempfile::TempDir, segment_bytes: u64) -> Storage {
     let opening = async {
         loop {
-            match Storage::open(folder.path(), store_options(segment_bytes)) {
+            match Storage::open(dir.path(), store_options(segment_bytes)) {
                 Err(StorageError::Locked(_)) => tokio::time::sleep(Duration::from_millis(2)).await,
                 opened => return opened.unwrap(),
             }
         }
     };
-    tokio::time::timeout(PATIENCE, opening).await.unwrap()
+    tokio::time::timeout(TIMEOUT, opening).await.unwrap()
 }
 
 pub fn store_options(segment_bytes: u64) -> mainstem_storage::Options {
     mainstem_storage::Options {
         segment_bytes,
-        mark_bytes: 0,
+        min_free_bytes: 0,
         ballast_bytes: 0,
         ..mainstem_storage::Options::default()
     }

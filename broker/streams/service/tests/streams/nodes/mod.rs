@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use mainstem_streams::{Cluster, Error, GroupInfo, Streams};
+use mainstem_streams::{ClusterSetup, Error, GroupInfo, Streams};
 use mainstem_transport::Transport;
 use tokio::sync::watch;
 
-use crate::common::{ACCOUNT, Bench};
+use crate::common::{ACCOUNT, Harness};
 
 /// Timeout for anything that a test expects to happen.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A running node, with its transport and listener task.
 pub struct Node {
-    pub bench: Bench,
+    pub harness: Harness,
     transport: Arc<Transport>,
     stop: watch::Sender<bool>,
     listening: tokio::task::JoinHandle<()>,
@@ -32,12 +32,12 @@ fn free_listener() -> TcpListener {
 }
 
 /// The addresses of a test cluster's nodes, by node ID.
-pub struct Plan {
+pub struct ClusterLayout {
     addresses: BTreeMap<u64, String>,
     first: u64,
 }
 
-impl Plan {
+impl ClusterLayout {
     pub fn listeners(count: u64) -> (Self, Vec<TcpListener>) {
         let listeners: Vec<_> = (0..count).map(|_| free_listener()).collect();
         let addresses = listeners.iter().enumerate().map(|(at, listener)| {
@@ -54,23 +54,23 @@ impl Plan {
     pub fn transport(&self, id: u64) -> Arc<Transport> {
         Transport::new(mainstem_transport::Options {
             node_id: id,
-            level: mainstem_streams::LEVEL,
+            format_version: mainstem_streams::FORMAT_VERSION,
             cluster: "test".into(),
             name: format!("n{id}"),
             ..mainstem_transport::Options::default()
         })
     }
 
-    pub fn cluster(&self, id: u64, transport: &Arc<Transport>) -> Cluster {
-        Cluster {
+    pub fn cluster(&self, id: u64, transport: &Arc<Transport>) -> ClusterSetup {
+        ClusterSetup {
             transport: Arc::clone(transport),
             cluster: "test".into(),
             name: format!("n{id}").into(),
             address: self.addresses[&id].as_str().into(),
             is_new: false,
-            recovers: false,
-            start: mainstem_streams::Start::default(),
-            others: BTreeSet::new(),
+            is_recovering_alone: false,
+            start: mainstem_streams::StartId::default(),
+            existing_members: BTreeSet::new(),
             tags: Vec::new(),
             groups_per_node: 1,
             members_changed: Arc::new(|_| ()),
@@ -79,28 +79,28 @@ impl Plan {
 
     pub async fn start(&self, id: u64, listener: TcpListener) -> Node {
         let transport = self.transport(id);
-        let bench = Bench::of_cluster(self.cluster(id, &transport)).await;
-        let node = self.connect(bench, transport, listener);
+        let harness = Harness::in_cluster(self.cluster(id, &transport)).await;
+        let node = self.connect(harness, transport, listener);
         if id == self.first {
-            node.streams().begin_cluster(BTreeMap::new()).await.unwrap();
+            node.streams().bootstrap_cluster(BTreeMap::new()).await.unwrap();
         }
         node
     }
 
-    pub async fn come_back(&self, id: u64, folder: tempfile::TempDir) -> Node {
+    pub async fn restart(&self, id: u64, directory: tempfile::TempDir) -> Node {
         let listener = TcpListener::bind(&self.addresses[&id]).unwrap();
         let transport = self.transport(id);
-        let bench = Bench::come_back(folder, self.cluster(id, &transport)).await;
-        self.connect(bench, transport, listener)
+        let harness = Harness::restart_node(directory, self.cluster(id, &transport)).await;
+        self.connect(harness, transport, listener)
     }
 
-    pub fn connect(&self, bench: Bench, transport: Arc<Transport>, listener: TcpListener) -> Node {
+    pub fn connect(&self, harness: Harness, transport: Arc<Transport>, listener: TcpListener) -> Node {
         let (stop, stopped) = watch::channel(false);
-        let of_task = Arc::clone(&transport);
-        let listening = tokio::spawn(async move { of_task.listen(listener, stopped).await.unwrap() });
+        let task_transport = Arc::clone(&transport);
+        let listening = tokio::spawn(async move { task_transport.listen(listener, stopped).await.unwrap() });
         transport.set_peers(self.addresses.clone());
         Node {
-            bench,
+            harness,
             transport,
             stop,
             listening,
@@ -109,22 +109,22 @@ impl Plan {
 }
 
 impl Node {
-    pub async fn leave(self) -> tempfile::TempDir {
-        let folder = self.bench.leave().await;
+    pub async fn shut_down(self) -> tempfile::TempDir {
+        let directory = self.harness.stop_node().await;
         self.transport.set_peers(BTreeMap::new());
         self.stop.send_replace(true);
         self.listening.await.unwrap();
-        folder
+        directory
     }
 
     pub fn streams(&self) -> &Arc<Streams> {
-        &self.bench.streams
+        &self.harness.streams
     }
 }
 
 /// Starts `count` nodes, without waiting for them to form a cluster.
-pub async fn started(count: u64) -> (Plan, Vec<Node>) {
-    let (plan, listeners) = Plan::listeners(count);
+pub async fn start_nodes(count: u64) -> (ClusterLayout, Vec<Node>) {
+    let (plan, listeners) = ClusterLayout::listeners(count);
     let mut nodes = Vec::new();
     for (id, listener) in (1..).zip(listeners) {
         nodes.push(plan.start(id, listener).await);
@@ -132,8 +132,8 @@ pub async fn started(count: u64) -> (Plan, Vec<Node>) {
     (plan, nodes)
 }
 
-pub async fn three() -> (Plan, Vec<Node>) {
-    let (plan, nodes) = started(3).await;
+pub async fn three_nodes() -> (ClusterLayout, Vec<Node>) {
+    let (plan, nodes) = start_nodes(3).await;
     for node in &nodes {
         until("all nodes are known", async || node.streams().nodes().len() == 3).await;
     }
@@ -154,8 +154,9 @@ fn is_settled(groups: &[GroupInfo]) -> bool {
     let shared = groups
         .iter()
         .filter(|group| group.id != 0 && group.members.len() == 3);
-    let in_turn = |group: &&GroupInfo| group.leader == Some(group.members[group.id as usize % 3].node);
-    shared.filter(in_turn).count() == SHARED
+    let has_preferred_leader =
+        |group: &&GroupInfo| group.leader == Some(group.members[group.id as usize % 3].node);
+    shared.filter(has_preferred_leader).count() == SHARED
 }
 
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
@@ -164,7 +165,7 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    if tokio::time::timeout(PATIENCE, waiting).await.is_err() {
+    if tokio::time::timeout(TIMEOUT, waiting).await.is_err() {
         panic!("waited in vain until {what}");
     }
 }
@@ -173,7 +174,7 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 pub async fn create(node: &Node, name: &str, replicas: i32) {
     until("the stream is there", async || {
         let created = node
-            .bench
+            .harness
             .try_stream(name, |config| config.num_replicas = replicas)
             .await;
         match created {
@@ -191,7 +192,7 @@ pub async fn create(node: &Node, name: &str, replicas: i32) {
     .await;
 }
 
-pub async fn known(nodes: &[Node], name: &str) {
+pub async fn wait_until_known(nodes: &[Node], name: &str) {
     for node in nodes {
         until("the stream is known", async || {
             node.streams().find(ACCOUNT, name).is_ok()
@@ -202,7 +203,10 @@ pub async fn known(nodes: &[Node], name: &str) {
 
 /// Waits for the stream to have a leader, and returns it.
 pub async fn leader<'a>(nodes: &'a [Node], stream: &str) -> &'a Node {
-    let leads = |node: &&Node| node.streams().place(ACCOUNT, stream) == Some(mainstem_streams::Place::Here);
+    let leads = |node: &&Node| {
+        node.streams().leader_location_by_name(ACCOUNT, stream)
+            == Some(mainstem_streams::LeaderLocation::Local)
+    };
     until("somebody leads", async || nodes.iter().any(|node| leads(&node))).await;
     nodes.iter().find(leads).unwrap_or(&nodes[0])
 }

@@ -22,9 +22,9 @@ use crate::command::{
     Command, Conditions, ConsumerId, Outcome, Pending, Progress, Publish, Rollup, SeqPair, StreamId,
 };
 use crate::config::{AckPolicy, ConsumerConfig, DeliverPolicy, Discard, Retention, StreamConfig};
-use crate::keys::msg_id::Seen;
+use crate::keys::msg_id::MsgIdRow;
 use crate::matching::Filters;
-use model::{Model, Stream, Wish};
+use model::{Model, PublishSpec, Stream};
 use store::{Log, State};
 
 const GROUP: GroupId = GroupId(7);
@@ -34,14 +34,14 @@ const FILTERS: [&str; 7] = ["", "a.*", "a.x", "*.x", "b", "c.>", "none"];
 /// A random test step: the kind of operation, and three numbers that select its parameters.
 type Step = (u8, u16, u16, u8);
 
-struct Bench {
+struct Harness {
     log: Arc<Log>,
     state: Arc<State>,
     machine: Arc<GroupMachine>,
     model: Model,
     index: u64,
     /// Index of the last checkpointed entry.
-    applied: u64,
+    checkpointed: u64,
     entries: BTreeMap<u64, Bytes>,
     now_ns: u64,
     next_consumer: u64,
@@ -92,7 +92,7 @@ fn config(number: u16, id: StreamId) -> StreamConfig {
     config
 }
 
-impl Bench {
+impl Harness {
     fn new() -> Self {
         let (log, state) = (Arc::new(Log::default()), Arc::new(State::default()));
         let machine = open(&log, &state);
@@ -102,7 +102,7 @@ impl Bench {
             machine,
             model: Model::default(),
             index: 0,
-            applied: 0,
+            checkpointed: 0,
             entries: BTreeMap::new(),
             now_ns: 1000,
             next_consumer: 1,
@@ -124,27 +124,27 @@ impl Bench {
         let mut expected = Vec::new();
         for (number, step) in steps.iter().enumerate() {
             let stream = StreamId(u64::from(a) % 6);
-            let wish = self.wish(stream, *step, b.wrapping_add(number as u16));
-            expected.push(self.model.publish(stream, &wish, self.now_ns));
+            let spec = self.publish_spec(stream, *step, b.wrapping_add(number as u16));
+            expected.push(self.model.publish(stream, &spec, self.now_ns));
             entry.push_with(|out| {
                 Publish {
                     conditions: Conditions {
-                        msg_id: wish.msg_id.as_bytes(),
-                        expected_last_seq: wish.expected_last,
-                        expected_last_subject_seq: wish.expected_subject,
-                        rollup: wish.rollup,
+                        msg_id: spec.msg_id.as_bytes(),
+                        expected_last_seq: spec.expected_last,
+                        expected_last_subject_seq: spec.expected_subject,
+                        rollup: spec.rollup,
                         ..Conditions::default()
                     },
-                    record: match wish.batch {
+                    record: match spec.batch {
                         0 => Record::Native(Native {
-                            subject: wish.subject.as_bytes(),
-                            payload: &wish.payload,
+                            subject: spec.subject.as_bytes(),
+                            payload: &spec.payload,
                             ..Native::default()
                         }),
                         messages => Record::Batch(record::Batch {
                             messages,
-                            subject: wish.subject.as_bytes(),
-                            data: &wish.payload,
+                            subject: spec.subject.as_bytes(),
+                            data: &spec.payload,
                             ..record::Batch::default()
                         }),
                     },
@@ -155,11 +155,11 @@ impl Bench {
         assert_eq!(self.apply(entry), expected);
     }
 
-    fn wish(&self, stream: StreamId, (_, a, b, c): Step, number: u16) -> Wish {
+    fn publish_spec(&self, stream: StreamId, (_, a, b, c): Step, number: u16) -> PublishSpec {
         let model = self.model.streams.get(&stream);
         let subject = SUBJECTS[usize::from(number % 17) % SUBJECTS.len()].to_owned();
-        let last_of = |model: &Stream| model.of_subject(&subject).last().copied().unwrap_or(0);
-        Wish {
+        let last_of = |model: &Stream| model.subject_seqs(&subject).last().copied().unwrap_or(0);
+        PublishSpec {
             payload: vec![a as u8; usize::from(b % 4) * usize::from(c % 3)],
             msg_id: if c % 7 == 0 {
                 format!("id{}", b % 5)
@@ -184,7 +184,7 @@ impl Bench {
             let mut entry = EntryBuilder::new(self.now_ns);
             entry.push_with(|out| command.encode(out));
             match self.apply(entry).remove(0) {
-                Outcome::Partly { removed } => all += removed,
+                Outcome::Partial { removed } => all += removed,
                 Outcome::Done { removed } => {
                     assert_eq!(self.model.apply(command), Some(all + removed), "{command:?}");
                     return;
@@ -319,13 +319,13 @@ impl Bench {
         let waiting: Vec<u64> = consumer.pending.keys().copied().collect();
         for (number, seq) in waiting.iter().enumerate() {
             match (usize::from(c) + usize::from(b) + number) % 4 {
-                0 => progress.done.push((*seq, *seq)),
-                1 if c.is_multiple_of(9) => progress.given_up.push(*seq),
+                0 => progress.acked.push((*seq, *seq)),
+                1 if c.is_multiple_of(9) => progress.abandoned.push(*seq),
                 _ => {}
             }
         }
         if consumer.ack == AckPolicy::All && c.is_multiple_of(2) {
-            progress.done.push((1, progress.delivered.stream));
+            progress.acked.push((1, progress.delivered.stream));
         }
         progress.reserved = progress.delivered.stream + 3;
         self.command(&Command::Progress(progress));
@@ -336,14 +336,14 @@ impl Bench {
         self.machine.checkpoint(&mut batch).unwrap();
         self.state.write(batch).unwrap();
         self.machine.written();
-        self.applied = self.index;
+        self.checkpointed = self.index;
         assert!(self.machine.dirty_bytes() < 64);
     }
 
     /// Simulates a crash: reopens the state machine and replays the entries after the last checkpoint.
     fn reopen(&mut self) {
         self.machine = open(&self.log, &self.state);
-        for (index, data) in self.entries.range(self.applied + 1..) {
+        for (index, data) in self.entries.range(self.checkpointed + 1..) {
             outcomes(&self.machine, *index, data);
         }
     }
@@ -351,14 +351,14 @@ impl Bench {
     /// Checkpoints, and strips unneeded records from the log.
     fn clean(&mut self) {
         self.checkpoint();
-        let kept = self.entries.split_off(&(self.applied + 1));
-        for index in 1..=self.applied {
+        let kept = self.entries.split_off(&(self.checkpointed + 1));
+        for index in 1..=self.checkpointed {
             let Ok(stored) = self.log.get(GROUP, index) else {
                 continue;
             };
             match self.machine.strip(index, &stored) {
                 Some(stripped) => self.log.set(index, stripped),
-                None => self.log.forget(index),
+                None => self.log.remove(index),
             }
         }
         self.entries = kept;
@@ -391,11 +391,11 @@ impl Bench {
             assert_eq!((stream.first_seq, stream.last_seq), (model.first, model.last));
             assert_eq!(stream.bytes, model.bytes());
             assert_eq!(stream.num_subjects, subjects.len() as u64);
-            let gone: Vec<_> = (model.first..=model.last)
+            let deleted: Vec<_> = (model.first..=model.last)
                 .filter(|seq| !model.messages.contains_key(seq))
                 .collect();
-            assert_eq!(stream.num_deleted(), gone.len() as u64);
-            assert_eq!(view.deleted(id, usize::MAX).unwrap(), gone);
+            assert_eq!(stream.num_deleted(), deleted.len() as u64);
+            assert_eq!(view.deleted(id, usize::MAX).unwrap(), deleted);
             let first = model.messages.first_key_value().map(|(_, message)| message.at_ns);
             assert_eq!(view.first_timestamp_ns(id).unwrap(), first);
         });
@@ -416,17 +416,17 @@ impl Bench {
         let matching = model.matching(&filters);
         let later: Vec<u64> = matching.iter().copied().filter(|seq| *seq >= from).collect();
         let seqs = |positions: &[Position]| positions.iter().map(|position| position.seq).collect::<Vec<_>>();
-        let next = self.look(number, |view| view.next_match(id, &filters, from));
+        let next = self.run_query(number, |view| view.next_match(id, &filters, from));
         assert_eq!(next.map(|position| position.seq), later.first().copied());
-        let found = self.look(number, |view| {
+        let found = self.run_query(number, |view| {
             let mut found = Vec::new();
             view.next_matches(id, &filters, from, 1000, &mut found)
                 .map(|()| found)
         });
         assert_eq!(seqs(&found), later);
-        let count = self.look(number, |view| view.count_from(id, &filters, from));
+        let count = self.run_query(number, |view| view.count_from(id, &filters, from));
         assert_eq!(count, later.len() as u64);
-        let last = self.look(number, |view| view.last_match(id, &filters));
+        let last = self.run_query(number, |view| view.last_match(id, &filters));
         assert_eq!(last.map(|position| position.seq), matching.last().copied());
         let at_ns = model
             .messages
@@ -435,7 +435,10 @@ impl Bench {
             .map_or(5, |message| message.at_ns);
         let at_time = model.messages.iter().find(|(_, message)| message.at_ns >= at_ns);
         let expected = at_time.map_or(model.last + 1, |(seq, _)| *seq);
-        assert_eq!(self.look(number, |view| view.seq_at_time(id, at_ns)), expected);
+        assert_eq!(
+            self.run_query(number, |view| view.seq_at_time(id, at_ns)),
+            expected
+        );
         let mut counts: BTreeMap<Box<[u8]>, u64> = BTreeMap::new();
         let mut last_to: BTreeMap<&str, u64> = BTreeMap::new();
         for seq in &matching {
@@ -445,16 +448,16 @@ impl Bench {
                 last_to.insert(subject, *seq);
             }
         }
-        let subjects = self.look(number, |view| view.subjects(id, &filters, 100));
+        let subjects = self.run_query(number, |view| view.subjects(id, &filters, 100));
         assert_eq!(subjects.unwrap(), counts.into_iter().collect::<Vec<_>>());
         let mut expected: Vec<u64> = last_to.into_values().collect();
         expected.sort_unstable();
-        let last = self.look(number, |view| view.last_per_subject(id, &filters, from));
+        let last = self.run_query(number, |view| view.last_per_subject(id, &filters, from));
         assert_eq!(seqs(&last), expected);
         let (mut last, mut next): (Vec<_>, Option<Vec<u8>>) = (Vec::new(), None);
         loop {
-            let step = |view: &mut View| view.last_of_some_subjects(id, &filters, from, (next.as_deref(), 2));
-            let (some, then) = self.look(number, step);
+            let step = |view: &mut View| view.last_per_subject_page(id, &filters, from, (next.as_deref(), 2));
+            let (some, then) = self.run_query(number, step);
             last.extend(some);
             next = then;
             if next.is_none() {
@@ -464,23 +467,23 @@ impl Bench {
         last.sort_unstable();
         last.dedup();
         assert_eq!(seqs(&last), expected);
-        let gone = self.look(number, |view| view.not_there(id, model.first..=model.last));
-        let is_gone = |seq: &u64| !model.messages.contains_key(seq);
+        let deleted = self.run_query(number, |view| view.missing_seqs(id, model.first..=model.last));
+        let is_deleted = |seq: &u64| !model.messages.contains_key(seq);
         assert_eq!(
-            gone,
-            (model.first..=model.last).filter(is_gone).collect::<Vec<_>>()
+            deleted,
+            (model.first..=model.last).filter(is_deleted).collect::<Vec<_>>()
         );
     }
 
     /// Runs a query. For some values of `number`, uses cache-only reads with injected misses, and retries until it succeeds.
-    fn look<R>(&self, number: u16, mut look: impl FnMut(&mut View) -> Result<R, StorageError>) -> R {
+    fn run_query<R>(&self, number: u16, mut query: impl FnMut(&mut View) -> Result<R, StorageError>) -> R {
         if !number.is_multiple_of(8) {
-            return self.machine.with(look).unwrap();
+            return self.machine.with(query).unwrap();
         }
         self.log.1.allow(2);
         self.state.1.allow(4);
         loop {
-            match self.machine.glance(&mut look) {
+            match self.machine.read_cached(&mut query) {
                 (found, None) => return found.unwrap(),
                 (_, Some(missed)) => self.machine.fetch(&missed, 0).unwrap(),
             }
@@ -497,7 +500,7 @@ impl Bench {
                 assert_eq!(consumer.delivered, expected.delivered);
                 assert_eq!(consumer.ack_floor.stream, expected.floor);
                 assert_eq!(consumer.pending, expected.pending);
-                assert_eq!(consumer.given_up, expected.given_up);
+                assert_eq!(consumer.abandoned, expected.abandoned);
             }
         });
     }
@@ -514,10 +517,10 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn run(steps: &[Step]) {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     for stream in 0..6 {
         let id = StreamId(stream);
-        bench.command(&Command::CreateStream {
+        harness.command(&Command::CreateStream {
             stream: id,
             account: "A".into(),
             config: config(steps.first().map_or(0, |step| step.1) >> stream, id),
@@ -525,33 +528,33 @@ fn run(steps: &[Step]) {
     }
     for (number, step) in steps.iter().enumerate() {
         match step.0 {
-            20 => bench.publish(
+            20 => harness.publish(
                 *step,
                 &steps[number..steps.len().min(number + 1 + usize::from(step.3 % 6))],
             ),
-            30 => bench.checkpoint(),
-            31 => bench.reopen(),
-            32 => bench.clean(),
-            _ => bench.step(*step),
+            30 => harness.checkpoint(),
+            31 => harness.reopen(),
+            32 => harness.clean(),
+            _ => harness.step(*step),
         }
-        bench.check(step.2);
+        harness.check(step.2);
     }
-    bench.reopen();
-    bench.check(3);
+    harness.reopen();
+    harness.check(3);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn as_the_model(steps in prop::collection::vec(step(), 1..150)) {
+    fn state_machine_matches_the_model(steps in prop::collection::vec(step(), 1..150)) {
         run(&steps);
     }
 }
 
 #[test]
-fn sequences_end_before_numbers_do() {
-    let mut bench = Bench::new();
+fn sequences_stop_at_max_seq() {
+    let mut harness = Harness::new();
     let stream = StreamId(0);
     let limited = StreamConfig {
         max_msgs: 1,
@@ -565,7 +568,7 @@ fn sequences_end_before_numbers_do() {
             ..limited
         },
     };
-    let publish = |bench: &mut Bench| {
+    let publish = |harness: &mut Harness| {
         let mut entry = EntryBuilder::new(1);
         let publish = Publish {
             conditions: Conditions::default(),
@@ -575,17 +578,17 @@ fn sequences_end_before_numbers_do() {
             }),
         };
         entry.push_with(|out| publish.encode(stream, out));
-        bench.apply(entry)
+        harness.apply(entry)
     };
-    let apply = |bench: &mut Bench, command: &Command| {
+    let apply = |harness: &mut Harness, command: &Command| {
         let mut entry = EntryBuilder::new(1);
         entry.push_with(|out| command.encode(out));
-        bench.apply(entry)
+        harness.apply(entry)
     };
-    apply(&mut bench, &create);
-    assert_eq!(publish(&mut bench), [Outcome::Stored { seq: super::MAX_SEQ }]);
+    apply(&mut harness, &create);
+    assert_eq!(publish(&mut harness), [Outcome::Stored { seq: super::MAX_SEQ }]);
     for _ in 0..2 {
-        assert!(matches!(publish(&mut bench)[..], [Outcome::Refused(_)]));
+        assert!(matches!(publish(&mut harness)[..], [Outcome::Refused(_)]));
     }
     let purge = Command::Purge {
         stream,
@@ -593,32 +596,32 @@ fn sequences_end_before_numbers_do() {
         below_seq: u64::MAX,
         keep: 0,
     };
-    assert!(matches!(apply(&mut bench, &purge)[..], [Outcome::Refused(_)]));
-    bench.checkpoint();
+    assert!(matches!(apply(&mut harness, &purge)[..], [Outcome::Refused(_)]));
+    harness.checkpoint();
 }
 
 #[test]
 fn a_deleted_stream_leaves_no_rows() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let stream = StreamId(0);
-    bench.command(&Command::CreateStream {
+    harness.command(&Command::CreateStream {
         stream,
         account: "A".into(),
         config: config(0, stream),
     });
     for number in 0..100 {
-        bench.publish((20, 0, number, 5), &[(20, 0, number, 5); 3]);
+        harness.publish((20, 0, number, 5), &[(20, 0, number, 5); 3]);
     }
-    bench.checkpoint();
-    assert!(bench.state.len() > 10);
-    bench.command(&Command::DeleteStream { stream });
-    bench.checkpoint();
+    harness.checkpoint();
+    assert!(harness.state.len() > 10);
+    harness.command(&Command::DeleteStream { stream });
+    harness.checkpoint();
     // Only the row with the last entry's timestamp remains.
-    assert_eq!(bench.state.len(), 1);
+    assert_eq!(harness.state.len(), 1);
 }
 
 /// Builds an entry with one message on each of `subjects` subjects.
-fn one_each(stream: StreamId, subjects: usize) -> EntryBuilder {
+fn one_message_per_subject(stream: StreamId, subjects: usize) -> EntryBuilder {
     let mut entry = EntryBuilder::new(1);
     for number in 0..subjects {
         let subject = format!("a.{number}");
@@ -632,40 +635,40 @@ fn one_each(stream: StreamId, subjects: usize) -> EntryBuilder {
     entry
 }
 
-fn with_stream(stream: StreamId) -> Bench {
-    let mut bench = Bench::new();
-    bench.command(&Command::CreateStream {
+fn with_stream(stream: StreamId) -> Harness {
+    let mut harness = Harness::new();
+    harness.command(&Command::CreateStream {
         stream,
         account: "A".into(),
         config: config(0, stream),
     });
-    bench
+    harness
 }
 
 #[test]
 fn only_subjects_that_are_used_again_stay_in_ram() {
     let stream = StreamId(0);
-    let mut bench = with_stream(stream);
-    let held = |view: &mut View| view.stream(stream).unwrap().subjects.held();
+    let mut harness = with_stream(stream);
+    let cached = |view: &mut View| view.stream(stream).unwrap().subjects.cached_count();
     for (used, kept) in [(60, 0), (10, 10), (1, 10)] {
-        bench.apply(one_each(stream, used));
-        bench.checkpoint();
-        assert_eq!(bench.machine.with(held), kept);
+        harness.apply(one_message_per_subject(stream, used));
+        harness.checkpoint();
+        assert_eq!(harness.machine.with(cached), kept);
     }
 }
 
 #[test]
-fn a_step_of_a_purge_removes_the_same_whatever_is_in_ram() {
+fn purge_step_is_independent_of_the_cache() {
     let stream = StreamId(0);
-    let mut bench = with_stream(stream);
-    bench.apply(one_each(stream, 60));
+    let mut harness = with_stream(stream);
+    harness.apply(one_message_per_subject(stream, 60));
     // This replica has all subjects cached; after the reopen, the harness's own has none.
-    let other = open(&bench.log, &Arc::new(State::default()));
-    for (index, data) in &bench.entries {
+    let other = open(&harness.log, &Arc::new(State::default()));
+    for (index, data) in &harness.entries {
         outcomes(&other, *index, data);
     }
-    bench.checkpoint();
-    bench.reopen();
+    harness.checkpoint();
+    harness.reopen();
     let purge = Command::Purge {
         stream,
         filter: "a.*".into(),
@@ -674,8 +677,8 @@ fn a_step_of_a_purge_removes_the_same_whatever_is_in_ram() {
     };
     let mut entry = EntryBuilder::new(1);
     entry.push_with(|out| purge.encode(out));
-    assert!(matches!(bench.apply(entry)[..], [Outcome::Partly { .. }]));
-    outcomes(&other, bench.index, &bench.entries[&bench.index]);
+    assert!(matches!(harness.apply(entry)[..], [Outcome::Partial { .. }]));
+    outcomes(&other, harness.index, &harness.entries[&harness.index]);
     let left = |machine: &GroupMachine| {
         let mut left = Vec::new();
         machine
@@ -683,16 +686,16 @@ fn a_step_of_a_purge_removes_the_same_whatever_is_in_ram() {
             .unwrap();
         left
     };
-    assert_eq!(left(&bench.machine), left(&other));
+    assert_eq!(left(&harness.machine), left(&other));
 }
 
 #[test]
-fn of_many_message_ids_the_newest_are_remembered() {
+fn newest_message_ids_survive_the_limit() {
     let (stream, window_ns, count) = (StreamId(1), 1_000_000, 100_000);
     let mut rows = Rows::new(GROUP.0, Arc::new(State::default()));
     let mut ids = MsgIds::default();
     for seq in 1..=count {
-        let seen = Seen {
+        let seen = MsgIdRow {
             seq,
             timestamp_ns: seq,
         };

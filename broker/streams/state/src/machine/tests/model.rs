@@ -18,7 +18,7 @@ pub(super) struct Stored {
 
 /// A publish's message and conditions.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Wish {
+pub(super) struct PublishSpec {
     pub(super) subject: String,
     pub(super) payload: Vec<u8>,
     pub(super) msg_id: String,
@@ -29,7 +29,7 @@ pub(super) struct Wish {
     pub(super) batch: u32,
 }
 
-impl Wish {
+impl PublishSpec {
     fn size(&self) -> u64 {
         (self.subject.len() + self.payload.len() + 30) as u64
     }
@@ -46,7 +46,7 @@ pub(super) struct Consumer {
     pub(super) delivered: SeqPair,
     pub(super) floor: u64,
     pub(super) pending: BTreeMap<u64, Pending>,
-    pub(super) given_up: BTreeSet<u64>,
+    pub(super) abandoned: BTreeSet<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ impl Consumer {
         self.filters.matches(subject.as_bytes())
             && (seq > self.delivered.stream
                 || self.pending.contains_key(&seq)
-                || self.given_up.contains(&seq)
+                || self.abandoned.contains(&seq)
                 || (self.ack == AckPolicy::All && seq > self.floor))
     }
 
@@ -88,7 +88,7 @@ impl Stream {
         self.messages.values().map(|message| message.size).sum()
     }
 
-    pub(super) fn of_subject(&self, subject: &str) -> Vec<u64> {
+    pub(super) fn subject_seqs(&self, subject: &str) -> Vec<u64> {
         let same = self
             .messages
             .iter()
@@ -104,94 +104,94 @@ impl Stream {
         matching.map(|(seq, _)| *seq).collect()
     }
 
-    fn settle(&mut self) {
+    fn update_first(&mut self) {
         self.first = self.messages.keys().next().copied().unwrap_or(self.last + 1);
     }
 
-    fn publish(&mut self, wish: &Wish, now_ns: u64) -> Outcome {
+    fn publish(&mut self, spec: &PublishSpec, now_ns: u64) -> Outcome {
         let refused = Outcome::Refused;
         let config = self.config.clone();
         if config.sealed {
             return refused(Error::StreamSealed);
         }
-        if let Some(expected) = wish.expected_subject {
-            let last = self.of_subject(&wish.subject).last().copied().unwrap_or(0);
+        if let Some(expected) = spec.expected_subject {
+            let last = self.subject_seqs(&spec.subject).last().copied().unwrap_or(0);
             if last != expected {
                 return refused(Error::WrongLastSequence { last });
             }
         }
-        if wish.expected_last.is_some_and(|seq| seq != self.last) {
+        if spec.expected_last.is_some_and(|seq| seq != self.last) {
             return refused(Error::WrongLastSequence { last: self.last });
         }
-        if let Some((seq, at_ns)) = self.ids.get(&wish.msg_id)
+        if let Some((seq, at_ns)) = self.ids.get(&spec.msg_id)
             && now_ns - at_ns < config.duplicate_window_ns as u64
         {
             return Outcome::Duplicate { seq: *seq };
         }
-        if wish.rollup != Rollup::None && !config.allow_rollup {
+        if spec.rollup != Rollup::None && !config.allow_rollup {
             return refused(Error::RollupFailed("rollup not permitted".into()));
         }
         let message = Stored {
-            subject: wish.subject.clone(),
-            payload: wish.payload.clone(),
+            subject: spec.subject.clone(),
+            payload: spec.payload.clone(),
             at_ns: now_ns,
-            size: wish.size() / wish.count(),
+            size: spec.size() / spec.count(),
         };
         let is_wanted = config.retention != Retention::Interest
             || self
                 .consumers
                 .values()
-                .any(|consumer| consumer.filters.matches(wish.subject.as_bytes()));
+                .any(|consumer| consumer.filters.matches(spec.subject.as_bytes()));
         if !is_wanted {
-            self.last += wish.count();
-            self.note(wish, now_ns);
-            self.settle();
-            self.roll_up(wish, 0);
+            self.last += spec.count();
+            self.record_msg_id(spec, now_ns);
+            self.update_first();
+            self.roll_up(spec, 0);
             return Outcome::Stored { seq: self.last };
         }
         if config.discard == Discard::New
-            && let Some(refusal) = self.refusal(wish)
+            && let Some(refusal) = self.refusal(spec)
         {
             return refused(Error::StoreFailed(refusal));
         }
-        for _ in 0..wish.count() {
+        for _ in 0..spec.count() {
             self.last += 1;
             self.messages.insert(self.last, message.clone());
         }
-        self.enforce_subject(&wish.subject);
+        self.enforce_subject(&spec.subject);
         self.enforce();
-        self.settle();
-        self.note(wish, now_ns);
-        self.roll_up(wish, wish.count());
+        self.update_first();
+        self.record_msg_id(spec, now_ns);
+        self.roll_up(spec, spec.count());
         Outcome::Stored { seq: self.last }
     }
 
-    fn refusal(&self, wish: &Wish) -> Option<StoreRefusal> {
+    fn refusal(&self, spec: &PublishSpec) -> Option<StoreRefusal> {
         let config = &self.config;
         let over = |value: u64, limit: i64| limit > 0 && value > limit as u64;
-        let same = self.of_subject(&wish.subject);
+        let same = self.subject_seqs(&spec.subject);
         let replaced = over(same.len() as u64 + 1, config.max_msgs_per_subject).then(|| same[0]);
-        if replaced.is_some() && config.discard_new_per_subject && wish.rollup == Rollup::None {
+        if replaced.is_some() && config.discard_new_per_subject && spec.rollup == Rollup::None {
             return Some(StoreRefusal::MaxMsgsPerSubject);
         }
         if over(self.messages.len() as u64 + 1, config.max_msgs) && replaced.is_none() {
             return Some(StoreRefusal::MaxMsgs);
         }
         let freed = replaced.map_or(0, |seq| self.messages[&seq].size);
-        let is_over = over(self.bytes() + wish.size(), config.max_bytes);
-        (is_over && freed < wish.size()).then_some(StoreRefusal::MaxBytes)
+        let is_over = over(self.bytes() + spec.size(), config.max_bytes);
+        (is_over && freed < spec.size()).then_some(StoreRefusal::MaxBytes)
     }
 
-    fn note(&mut self, wish: &Wish, now_ns: u64) {
-        if !wish.msg_id.is_empty() {
-            self.ids.insert(wish.msg_id.clone(), (self.last, now_ns));
+    fn record_msg_id(&mut self, spec: &PublishSpec, now_ns: u64) {
+        if !spec.msg_id.is_empty() {
+            self.ids.insert(spec.msg_id.clone(), (self.last, now_ns));
         }
     }
 
-    fn roll_up(&mut self, wish: &Wish, keep: u64) {
-        let filters = match wish.rollup {
+    fn roll_up(&mut self, spec: &PublishSpec, keep: u64) {
+        let filters = match spec.rollup {
             Rollup::None => return,
-            Rollup::Subject => Filters::new([&wish.subject]),
+            Rollup::Subject => Filters::new([&spec.subject]),
             Rollup::All => Filters::all(),
         };
         self.purge(&filters, 0, keep);
@@ -199,7 +199,7 @@ impl Stream {
 
     fn enforce_subject(&mut self, subject: &str) {
         let max = self.config.max_msgs_per_subject;
-        let same = self.of_subject(subject);
+        let same = self.subject_seqs(subject);
         if max > 0 {
             for seq in same.iter().take(same.len().saturating_sub(max as usize)) {
                 self.messages.remove(seq);
@@ -231,16 +231,16 @@ impl Stream {
             let end = if below == 0 { u64::MAX } else { below };
             let matching = self.matching(filters);
             let keep = if filters.is_all() && below > 0 { 0 } else { keep };
-            let most = matching.len().saturating_sub(keep as usize);
-            for seq in matching.into_iter().filter(|seq| *seq < end).take(most) {
+            let max = matching.len().saturating_sub(keep as usize);
+            for seq in matching.into_iter().filter(|seq| *seq < end).take(max) {
                 self.messages.remove(&seq);
             }
         }
-        self.settle();
+        self.update_first();
         for consumer in self.consumers.values_mut() {
             let pending = consumer.pending.len();
             consumer.pending.retain(|seq, _| self.messages.contains_key(seq));
-            consumer.given_up.retain(|seq| self.messages.contains_key(seq));
+            consumer.abandoned.retain(|seq| self.messages.contains_key(seq));
             if pending != consumer.pending.len() || consumer.delivered.stream + 1 < self.first {
                 consumer.delivered.stream = consumer.delivered.stream.max(self.first - 1);
                 consumer.raise_floor();
@@ -257,7 +257,7 @@ impl Stream {
                     .values()
                     .any(|consumer| consumer.needs(*seq, &message.subject))
             });
-            self.settle();
+            self.update_first();
         }
     }
 
@@ -277,16 +277,16 @@ impl Stream {
         }
         let is_done = |seq: u64| {
             progress
-                .done
+                .acked
                 .iter()
                 .any(|(first, last)| (*first..=*last).contains(&seq))
         };
         consumer.pending.retain(|seq, _| !is_done(*seq));
-        consumer.given_up.retain(|seq| !is_done(*seq));
-        for seq in &progress.given_up {
+        consumer.abandoned.retain(|seq| !is_done(*seq));
+        for seq in &progress.abandoned {
             consumer.pending.remove(seq);
             if retention == Retention::Interest {
-                consumer.given_up.insert(*seq);
+                consumer.abandoned.insert(*seq);
             }
         }
         consumer.raise_floor();
@@ -304,15 +304,15 @@ impl Stream {
                         .any(|other| other.needs(*seq, &message.subject)),
                 }
         });
-        self.settle();
+        self.update_first();
         (before - self.messages.len()) as u64
     }
 }
 
 impl Model {
-    pub(super) fn publish(&mut self, stream: StreamId, wish: &Wish, now_ns: u64) -> Outcome {
+    pub(super) fn publish(&mut self, stream: StreamId, spec: &PublishSpec, now_ns: u64) -> Outcome {
         match self.streams.get_mut(&stream) {
-            Some(stream) => stream.publish(wish, now_ns),
+            Some(stream) => stream.publish(spec, now_ns),
             None => Outcome::Refused(Error::StreamNotFound),
         }
     }
@@ -334,8 +334,8 @@ impl Model {
                 Some(0)
             }
             Command::DeleteStream { stream } => {
-                let gone = self.streams.remove(stream)?;
-                Some(gone.messages.len() as u64)
+                let deleted = self.streams.remove(stream)?;
+                Some(deleted.messages.len() as u64)
             }
             Command::UpdateStream { stream, config } => {
                 let stream = self.streams.get_mut(stream)?;
@@ -350,7 +350,7 @@ impl Model {
                 {
                     stream.enforce_subject(&subject);
                 }
-                stream.settle();
+                stream.update_first();
                 Some((before - stream.messages.len()) as u64)
             }
             Command::Purge {
@@ -369,14 +369,14 @@ impl Model {
             Command::DeleteMessage { stream, seq } => {
                 let stream = self.streams.get_mut(stream)?;
                 stream.messages.remove(seq)?;
-                stream.settle();
+                stream.update_first();
                 Some(1)
             }
             Command::Expire { stream, before_ns } => {
                 let stream = self.streams.get_mut(stream)?;
                 let before = stream.messages.len();
                 stream.messages.retain(|_, message| message.at_ns >= *before_ns);
-                stream.settle();
+                stream.update_first();
                 Some((before - stream.messages.len()) as u64)
             }
             Command::CreateConsumer {
@@ -414,7 +414,7 @@ impl Model {
             Command::UpdateConsumer { .. }
             | Command::ResetConsumer { .. }
             | Command::Moving { .. }
-            | Command::Mark { .. }
+            | Command::TransactionMarker { .. }
             | Command::Republished { .. }
             | Command::SetMark { .. }
             | Command::ImportConsumer { .. }

@@ -5,27 +5,27 @@ use std::collections::BTreeMap;
 use mainstem_record::EntryBuilder;
 use proptest::prelude::*;
 
-use super::{Bench, Step, config, step};
+use super::{Harness, Step, config, step};
 use crate::command::{self, Command, Outcome, StreamId};
 use crate::error::Error;
-use crate::machine::{Commands, IdMark, Leaving, Passage, View};
+use crate::machine::{Commands, IdMark, MoveState, OutgoingMove, View};
 
 const DONE: Outcome = Outcome::Done { removed: 0 };
 
 /// Small, so that a move takes many pieces.
-const ROOM: usize = 40;
+const PIECE_BYTES: usize = 40;
 
 struct Move {
-    source: Bench,
-    target: Bench,
-    leaving: Leaving,
+    source: Harness,
+    target: Harness,
+    outgoing: OutgoingMove,
     /// Random steps to interleave with the move.
     steps: std::vec::IntoIter<Step>,
 }
 
 impl Move {
     fn stream(&self) -> StreamId {
-        self.leaving.stream
+        self.outgoing.stream
     }
 
     /// Whether the remaining steps crash the source.
@@ -34,7 +34,7 @@ impl Move {
     }
 
     /// Runs the next random step: an operation on the source, or a checkpoint or crash.
-    fn meanwhile(&mut self) {
+    fn interleave_step(&mut self) {
         let Some(step) = self.steps.next() else { return };
         match step.0 {
             20 => self.source.publish(step, &[step; 2]),
@@ -48,7 +48,7 @@ impl Move {
     }
 
     /// Applies the commands to the target twice, to check idempotence.
-    fn give(&mut self, commands: &Commands) -> Vec<Outcome> {
+    fn apply_to_target(&mut self, commands: &Commands) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
         for _ in 0..2 {
             let mut entry = EntryBuilder::new(self.target.now_ns);
@@ -62,36 +62,39 @@ impl Move {
         outcomes
     }
 
-    fn arrive(&mut self) -> u64 {
-        let leaving = self.leaving;
+    fn prepare(&mut self) -> u64 {
+        let outgoing = self.outgoing;
         let arrival = self
             .source
             .machine
-            .with(|view| view.arrival(leaving))
+            .with(|view| view.prepare_step(outgoing))
             .unwrap()
             .unwrap();
-        match tell(&mut self.target, &arrival) {
+        match apply_until_done(&mut self.target, &arrival) {
             Outcome::Stored { seq } => seq + 1,
             other => panic!("{other:?}"),
         }
     }
 
     /// Copies all messages from `from` on. Unless `is_final`, interleaves random steps.
-    fn copy(&mut self, mut from: u64, rest: bool) {
+    fn copy(&mut self, mut from: u64, is_final: bool) {
         loop {
-            let (commands, next) = self.leaving.messages(&self.source.machine, from, ROOM).unwrap();
+            let (commands, next) = self
+                .outgoing
+                .messages(&self.source.machine, from, PIECE_BYTES)
+                .unwrap();
             if commands.is_empty() {
                 return;
             }
-            for outcome in self.give(&commands) {
+            for outcome in self.apply_to_target(&commands) {
                 assert!(
                     matches!(outcome, Outcome::Stored { .. } | Outcome::Done { .. }),
                     "{outcome:?}"
                 );
             }
             from = next;
-            if !rest {
-                self.meanwhile();
+            if !is_final {
+                self.interleave_step();
             }
         }
     }
@@ -99,14 +102,18 @@ impl Move {
     fn copy_ids(&mut self, mark: IdMark) {
         let mut from = None;
         loop {
-            let leaving = self.leaving;
+            let outgoing = self.outgoing;
             let commands = self
                 .source
                 .machine
-                .with(|view| leaving.ids(view, mark, &mut from, ROOM))
+                .with(|view| outgoing.msg_ids(view, mark, &mut from, PIECE_BYTES))
                 .unwrap();
             if !commands.is_empty() {
-                assert!(self.give(&commands).iter().all(|outcome| *outcome == DONE));
+                assert!(
+                    self.apply_to_target(&commands)
+                        .iter()
+                        .all(|outcome| *outcome == DONE)
+                );
             }
             if from.is_none() {
                 return;
@@ -115,23 +122,23 @@ impl Move {
     }
 
     /// Copies the deletions made after the interior deletion count `since`. Returns the current count.
-    fn copy_gone(&mut self, since: Option<u64>) -> Option<u64> {
-        let (leaving, stream) = (self.leaving, self.stream());
+    fn copy_deletions(&mut self, since: Option<u64>) -> Option<u64> {
+        let (outgoing, stream) = (self.outgoing, self.stream());
         for command in self
             .source
             .machine
-            .with(|view| leaving.gone(view, since))
+            .with(|view| outgoing.deletions(view, since))
             .unwrap()
         {
-            assert_eq!(tell(&mut self.target, &command), DONE);
+            assert_eq!(apply_until_done(&mut self.target, &command), DONE);
         }
-        let count = |view: &mut View| view.stream(stream).map(|stream| stream.removals_inside());
+        let count = |view: &mut View| view.stream(stream).map(|stream| stream.interior_deletion_count());
         self.source.machine.with(count)
     }
 
     fn freeze(&mut self) {
-        let freeze = self.leaving.step(command::Step::Freeze);
-        assert_eq!(tell(&mut self.source, &freeze), DONE);
+        let freeze = self.outgoing.step(command::Step::Freeze);
+        assert_eq!(apply_until_done(&mut self.source, &freeze), DONE);
         // Both copies now refuse changes.
         let purge = Command::Purge {
             stream: self.stream(),
@@ -140,38 +147,46 @@ impl Move {
             keep: 0,
         };
         let refused = Outcome::Refused(Error::Moving);
-        assert_eq!(tell(&mut self.source, &purge), refused);
-        assert_eq!(tell(&mut self.target, &purge), refused);
+        assert_eq!(apply_until_done(&mut self.source, &purge), refused);
+        assert_eq!(apply_until_done(&mut self.target, &purge), refused);
     }
 
     fn finish(&mut self, mark: IdMark, removals: Option<u64>) {
-        let (leaving, stream) = (self.leaving, self.stream());
-        let from = self.arrive();
+        let (outgoing, stream) = (self.outgoing, self.stream());
+        let from = self.prepare();
         self.copy(from, true);
-        let last = |bench: &Bench| {
-            bench
+        let last = |harness: &Harness| {
+            harness
                 .machine
                 .with(|view| view.stream(stream).map(|stream| stream.last_seq))
         };
         let up_to = last(&self.source).unwrap();
-        let skip = leaving.step(command::Step::Skip { up_to });
-        assert_eq!(tell(&mut self.target, &skip), DONE);
+        let skip = outgoing.step(command::Step::Skip { up_to });
+        assert_eq!(apply_until_done(&mut self.target, &skip), DONE);
         self.copy_ids(mark);
-        self.copy_gone(removals);
-        let (writers, _) = self.source.machine.with(|view| leaving.writers(view, 0)).unwrap();
+        self.copy_deletions(removals);
+        let (writers, _) = self
+            .source
+            .machine
+            .with(|view| outgoing.writers(view, 0))
+            .unwrap();
         for command in self
             .source
             .machine
-            .with(|view| leaving.consumers(view))
+            .with(|view| outgoing.consumers(view))
             .into_iter()
             .chain(writers)
-            .chain(self.source.machine.with(|view| leaving.marks(view)).unwrap())
+            .chain(self.source.machine.with(|view| outgoing.marks(view)).unwrap())
         {
-            assert_eq!(tell(&mut self.target, &command), DONE);
+            assert_eq!(apply_until_done(&mut self.target, &command), DONE);
         }
-        let settle = self.source.machine.with(|view| leaving.settle(view)).unwrap();
+        let verify = self
+            .source
+            .machine
+            .with(|view| outgoing.verify_step(view))
+            .unwrap();
         self.target.reopen();
-        assert_eq!(tell(&mut self.target, &settle), DONE);
+        assert_eq!(apply_until_done(&mut self.target, &verify), DONE);
     }
 
     fn end(&mut self, moved: bool) {
@@ -179,17 +194,17 @@ impl Move {
             true => (command::Step::CutOver, command::Step::Forget),
             false => (command::Step::Forget, command::Step::Thaw),
         };
-        let (to, from) = (self.leaving.step(to), self.leaving.step(from));
+        let (to, from) = (self.outgoing.step(to), self.outgoing.step(from));
         for _ in 0..2 {
-            assert_eq!(tell(&mut self.target, &to), DONE);
-            assert_eq!(tell(&mut self.source, &from), DONE);
+            assert_eq!(apply_until_done(&mut self.target, &to), DONE);
+            assert_eq!(apply_until_done(&mut self.source, &from), DONE);
         }
         if moved {
-            let gone = self.source.model.streams.remove(&self.leaving.stream);
+            let stream_model = self.source.model.streams.remove(&self.outgoing.stream);
             self.target
                 .model
                 .streams
-                .insert(self.leaving.stream, gone.unwrap());
+                .insert(self.outgoing.stream, stream_model.unwrap());
             self.target.now_ns = self.target.now_ns.max(self.source.now_ns);
             // Consumer IDs are never reused.
             self.target.next_consumer = self.target.next_consumer.max(self.source.next_consumer);
@@ -197,12 +212,12 @@ impl Move {
     }
 }
 
-pub(super) fn tell(bench: &mut Bench, command: &Command) -> Outcome {
+pub(super) fn apply_until_done(harness: &mut Harness, command: &Command) -> Outcome {
     loop {
-        let mut entry = EntryBuilder::new(bench.now_ns);
+        let mut entry = EntryBuilder::new(harness.now_ns);
         entry.push_with(|out| command.encode(out));
-        match bench.apply(entry).remove(0) {
-            Outcome::Partly { .. } => {}
+        match harness.apply(entry).remove(0) {
+            Outcome::Partial { .. } => {}
             Outcome::Done { .. } => return DONE,
             outcome => return outcome,
         }
@@ -210,28 +225,31 @@ pub(super) fn tell(bench: &mut Bench, command: &Command) -> Outcome {
 }
 
 /// Moves a stream to a new state machine, without sending the interior deletions made before the move.
-pub(super) fn move_over(source: Bench, stream: StreamId, number: u64) -> Bench {
+pub(super) fn move_to_new_machine(source: Harness, stream: StreamId, number: u64) -> Harness {
     let removals = source
         .machine
-        .with(|view| view.stream(stream).map(|stream| stream.removals_inside()));
-    let mut going = Move {
+        .with(|view| view.stream(stream).map(|stream| stream.interior_deletion_count()));
+    let mut transfer = Move {
         source,
-        target: Bench::new(),
-        leaving: Leaving { stream, number },
+        target: Harness::new(),
+        outgoing: OutgoingMove {
+            stream,
+            move_id: number,
+        },
         steps: Vec::new().into_iter(),
     };
-    going.arrive();
-    going.freeze();
-    going.finish(IdMark::default(), removals);
-    going.end(true);
-    going.target
+    transfer.prepare();
+    transfer.freeze();
+    transfer.finish(IdMark::default(), removals);
+    transfer.end(true);
+    transfer.target
 }
 
-fn bench_with(steps: &[Step]) -> Bench {
-    let mut bench = Bench::new();
+fn harness_with(steps: &[Step]) -> Harness {
+    let mut harness = Harness::new();
     for stream in 0..6 {
         let id = StreamId(stream);
-        bench.command(&Command::CreateStream {
+        harness.command(&Command::CreateStream {
             stream: id,
             account: "A".into(),
             config: config(steps.first().map_or(0, |step| step.1) >> stream, id),
@@ -239,72 +257,72 @@ fn bench_with(steps: &[Step]) -> Bench {
     }
     for (number, step) in steps.iter().enumerate() {
         match step.0 {
-            20 => bench.publish(
+            20 => harness.publish(
                 *step,
                 &steps[number..steps.len().min(number + 1 + usize::from(step.3 % 6))],
             ),
-            30.. => bench.clean(),
+            30.. => harness.clean(),
             // Deleted streams are not moved.
             1 => {}
-            _ => bench.step(*step),
+            _ => harness.step(*step),
         }
     }
-    bench
+    harness
 }
 
 /// Runs one move per element of `moved`, which says whether it commits or aborts.
-fn run(before: &[Step], meanwhile: Vec<Step>, after: &[Step], moved: &[bool]) {
-    let target = Bench {
+fn run(before: &[Step], during: Vec<Step>, after: &[Step], moved: &[bool]) {
+    let target = Harness {
         now_ns: 1000,
-        ..Bench::new()
+        ..Harness::new()
     };
-    let mut going = Move {
-        source: bench_with(before),
+    let mut transfer = Move {
+        source: harness_with(before),
         target,
-        leaving: Leaving {
+        outgoing: OutgoingMove {
             stream: StreamId(u64::from(before.len() as u8) % 6),
-            number: 0,
+            move_id: 0,
         },
-        steps: meanwhile.into_iter(),
+        steps: during.into_iter(),
     };
     for (number, moved) in (1..).zip(moved) {
-        going.leaving.number = number;
-        let from = going.arrive();
-        going.copy(from, false);
-        let mark = going
+        transfer.outgoing.move_id = number;
+        let from = transfer.prepare();
+        transfer.copy(from, false);
+        let mark = transfer
             .source
             .machine
-            .with(|view| view.id_mark(going.leaving.stream));
-        going.copy_ids(IdMark::default());
+            .with(|view| view.id_mark(transfer.outgoing.stream));
+        transfer.copy_ids(IdMark::default());
         // A source that crashes loses its list of recent deletions.
-        let removals = going.copy_gone(None).filter(|_| !going.crashes());
-        going.meanwhile();
-        let from = going.arrive();
-        going.copy(from, false);
-        going.freeze();
-        going.finish(mark, removals);
-        going.end(*moved);
-        going.source.check(3);
-        going.target.check(number as u16);
+        let removals = transfer.copy_deletions(None).filter(|_| !transfer.crashes());
+        transfer.interleave_step();
+        let from = transfer.prepare();
+        transfer.copy(from, false);
+        transfer.freeze();
+        transfer.finish(mark, removals);
+        transfer.end(*moved);
+        transfer.source.check(3);
+        transfer.target.check(number as u16);
         if !*moved {
             continue;
         }
-        let here = going
-            .target
-            .machine
-            .with(|view| view.stream(going.leaving.stream).map(|stream| stream.passage));
-        assert_eq!(here, Some(Passage::Here));
+        let move_state = transfer.target.machine.with(|view| {
+            view.stream(transfer.outgoing.stream)
+                .map(|stream| stream.move_state)
+        });
+        assert_eq!(move_state, Some(MoveState::Resident));
         for step in after {
             match step.0 {
-                20 => going.target.publish(*step, &[*step; 2]),
+                20 => transfer.target.publish(*step, &[*step; 2]),
                 0..2 => {}
-                30 => going.target.reopen(),
-                31.. => going.target.clean(),
-                _ => going.target.step(*step),
+                30 => transfer.target.reopen(),
+                31.. => transfer.target.clean(),
+                _ => transfer.target.step(*step),
             }
-            going.target.check(step.2);
+            transfer.target.check(step.2);
         }
-        std::mem::swap(&mut going.source, &mut going.target);
+        std::mem::swap(&mut transfer.source, &mut transfer.target);
     }
 }
 
@@ -312,65 +330,73 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_arrives_is_what_left(
+    fn moved_stream_matches_its_source(
         before in prop::collection::vec(step(), 1..100),
-        meanwhile in prop::collection::vec(step(), 0..30),
+        during in prop::collection::vec(step(), 0..30),
         after in prop::collection::vec(step(), 0..20),
         moved in prop::collection::vec(any::<bool>(), 1..4),
     ) {
-        run(&before, meanwhile, &after, &moved);
+        run(&before, during, &after, &moved);
     }
 }
 
 #[test]
-fn what_did_not_arrive_is_noticed() {
-    let mut going = Move {
-        source: bench_with(&[]),
-        target: Bench::new(),
-        leaving: Leaving {
+fn incomplete_copy_fails_verification() {
+    let mut transfer = Move {
+        source: harness_with(&[]),
+        target: Harness::new(),
+        outgoing: OutgoingMove {
             stream: StreamId(0),
-            number: 1,
+            move_id: 1,
         },
         steps: Vec::new().into_iter(),
     };
     for number in 0..5 {
-        going.source.publish((20, 0, number, 5), &[(20, 0, number, 5); 3]);
+        transfer
+            .source
+            .publish((20, 0, number, 5), &[(20, 0, number, 5); 3]);
     }
-    going.arrive();
-    going.freeze();
-    let settle = going
+    transfer.prepare();
+    transfer.freeze();
+    let verify = transfer
         .source
         .machine
-        .with(|view| going.leaving.settle(view))
+        .with(|view| transfer.outgoing.verify_step(view))
         .unwrap();
-    let refused = tell(&mut going.target, &settle);
+    let refused = apply_until_done(&mut transfer.target, &verify);
     assert_eq!(refused, Outcome::Refused(Error::BadRequest));
-    let cut_over = going.leaving.step(command::Step::CutOver);
+    let cut_over = transfer.outgoing.step(command::Step::CutOver);
     assert_eq!(
-        tell(&mut going.target, &cut_over),
+        apply_until_done(&mut transfer.target, &cut_over),
         Outcome::Refused(Error::Moving)
     );
 }
 
 #[test]
 fn an_older_move_changes_nothing() {
-    let mut going = Move {
-        source: bench_with(&[]),
-        target: Bench::new(),
-        leaving: Leaving {
+    let mut transfer = Move {
+        source: harness_with(&[]),
+        target: Harness::new(),
+        outgoing: OutgoingMove {
             stream: StreamId(0),
-            number: 1,
+            move_id: 1,
         },
         steps: Vec::new().into_iter(),
     };
-    let older = going.leaving;
-    let arrival = |going: &Move, leaving| going.source.machine.with(|view| view.arrival(leaving)).unwrap();
-    let arrival_before = arrival(&going, older).unwrap();
-    going.leaving.number = 2;
-    going.arrive();
-    going.freeze();
-    going.finish(IdMark::default(), None);
-    going.end(true);
+    let older = transfer.outgoing;
+    let arrival = |transfer: &Move, outgoing| {
+        transfer
+            .source
+            .machine
+            .with(|view| view.prepare_step(outgoing))
+            .unwrap()
+    };
+    let arrival_before = arrival(&transfer, older).unwrap();
+    transfer.outgoing.move_id = 2;
+    transfer.prepare();
+    transfer.freeze();
+    transfer.finish(IdMark::default(), None);
+    transfer.end(true);
     let late: BTreeMap<&str, Command> = [
         ("arrive", arrival_before),
         ("forget", older.step(command::Step::Forget)),
@@ -378,43 +404,43 @@ fn an_older_move_changes_nothing() {
         ("skip", older.step(command::Step::Skip { up_to: 1000 })),
     ]
     .into();
-    for (what, command) in late {
-        let refused = tell(&mut going.target, &command);
-        assert_eq!(refused, Outcome::Refused(Error::Moving), "{what}");
+    for (step_name, command) in late {
+        let refused = apply_until_done(&mut transfer.target, &command);
+        assert_eq!(refused, Outcome::Refused(Error::Moving), "{step_name}");
     }
-    going.target.check(1);
+    transfer.target.check(1);
 }
 
 #[test]
-fn a_wide_gap_arrives_as_it_is() {
-    let mut going = Move {
-        source: bench_with(&[]),
-        target: Bench::new(),
-        leaving: Leaving {
+fn wide_gap_is_preserved_by_a_move() {
+    let mut transfer = Move {
+        source: harness_with(&[]),
+        target: Harness::new(),
+        outgoing: OutgoingMove {
             stream: StreamId(0),
-            number: 1,
+            move_id: 1,
         },
         steps: Vec::new().into_iter(),
     };
-    going.source.publish((20, 0, 0, 5), &[(20, 0, 0, 5); 3]);
-    let from = going.arrive();
-    going.copy(from, true);
-    let seen = |bench: &Bench| {
-        bench.machine.with(|view| {
+    transfer.source.publish((20, 0, 0, 5), &[(20, 0, 0, 5); 3]);
+    let from = transfer.prepare();
+    transfer.copy(from, true);
+    let seen = |harness: &Harness| {
+        harness.machine.with(|view| {
             let stream = view.stream(StreamId(0)).unwrap();
             let (msgs, last_seq) = (stream.msgs, stream.last_seq);
             (msgs, last_seq, view.deleted(StreamId(0), usize::MAX).unwrap())
         })
     };
-    let (msgs, last_seq, before) = seen(&going.target);
+    let (msgs, last_seq, before) = seen(&transfer.target);
     assert!(msgs > 0 && before.is_empty());
     for up_to in [last_seq + 1, last_seq + 1000, last_seq + 1001] {
-        let skip = going.leaving.step(command::Step::Skip { up_to });
-        assert_eq!(tell(&mut going.target, &skip), DONE);
-        let gone: Vec<u64> = (last_seq + 1..=up_to).collect();
-        assert_eq!(seen(&going.target), (msgs, up_to, gone.clone()));
-        going.target.checkpoint();
-        going.target.reopen();
-        assert_eq!(seen(&going.target), (msgs, up_to, gone));
+        let skip = transfer.outgoing.step(command::Step::Skip { up_to });
+        assert_eq!(apply_until_done(&mut transfer.target, &skip), DONE);
+        let deleted: Vec<u64> = (last_seq + 1..=up_to).collect();
+        assert_eq!(seen(&transfer.target), (msgs, up_to, deleted.clone()));
+        transfer.target.checkpoint();
+        transfer.target.reopen();
+        assert_eq!(seen(&transfer.target), (msgs, up_to, deleted));
     }
 }

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 use mainstem_storage::state::Op;
 use mainstem_storage::{
-    Batch, Bounds, Cleaned, Done, Entry, GroupId, Kept, Liveness, LogStore, Note, Rows, StateStore,
-    StorageError,
+    Batch, Bounds, CleanStats, Completion, Durability, Entry, GroupId, Liveness, LogStore, Note, Rows,
+    StateStore, StorageError,
 };
 use parking_lot::Mutex;
 
@@ -18,12 +18,12 @@ const TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]
 
 /// Injects cache misses into cache-only reads.
 #[derive(Default)]
-pub(super) struct Misses {
+pub(super) struct MissInjector {
     reads: AtomicU32,
     left: AtomicU32,
 }
 
-impl Misses {
+impl MissInjector {
     /// Allows up to `count` of the following reads to miss, at pseudo-random intervals.
     pub(super) fn allow(&self, count: u32) {
         self.left.store(count, Ordering::Relaxed);
@@ -40,12 +40,12 @@ impl Misses {
             return Ok(());
         }
         self.allow(left - 1);
-        Err(StorageError::OnDisk)
+        Err(StorageError::NotCached)
     }
 }
 
 #[derive(Default)]
-pub(super) struct Log(Mutex<BTreeMap<u64, Bytes>>, pub(super) Misses);
+pub(super) struct Log(Mutex<BTreeMap<u64, Bytes>>, pub(super) MissInjector);
 
 impl Log {
     pub(super) fn push(&self, index: u64, data: &Bytes) {
@@ -56,13 +56,13 @@ impl Log {
         self.0.lock().insert(index, stored);
     }
 
-    pub(super) fn forget(&self, index: u64) {
+    pub(super) fn remove(&self, index: u64) {
         self.0.lock().remove(&index);
     }
 }
 
 impl LogStore for Log {
-    fn open_group(&self, _: GroupId, _: Kept) -> Result<(), StorageError> {
+    fn open_group(&self, _: GroupId, _: Durability) -> Result<(), StorageError> {
         Ok(())
     }
 
@@ -70,22 +70,22 @@ impl LogStore for Log {
         None
     }
 
-    fn append(&self, _: GroupId, entries: Vec<Entry>, done: Done) {
+    fn append(&self, _: GroupId, entries: Vec<Entry>, done: Completion) {
         for entry in entries {
             self.set(entry.index, entry.data);
         }
         done(Ok(()));
     }
 
-    fn truncate(&self, _: GroupId, _: u64, done: Done) {
+    fn truncate(&self, _: GroupId, _: u64, done: Completion) {
         done(Ok(()));
     }
 
-    fn purge(&self, _: GroupId, _: u64, _: Bytes, done: Done) {
+    fn purge(&self, _: GroupId, _: u64, _: Bytes, done: Completion) {
         done(Ok(()));
     }
 
-    fn set_note(&self, _: GroupId, _: Note, _: Bytes, done: Done) {
+    fn set_note(&self, _: GroupId, _: Note, _: Bytes, done: Completion) {
         done(Ok(()));
     }
 
@@ -101,7 +101,7 @@ impl LogStore for Log {
         u64::MAX
     }
 
-    fn sync(&self, _: GroupId, done: Done) {
+    fn sync(&self, _: GroupId, done: Completion) {
         done(Ok(()));
     }
 
@@ -117,20 +117,20 @@ impl LogStore for Log {
         self.0.lock().get(&index).cloned().ok_or(missing)
     }
 
-    fn get_held(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
+    fn get_cached(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
         self.1.read()?;
         self.get(group, index)
     }
 
     fn set_liveness(&self, _: GroupId, _: Arc<dyn Liveness>) {}
 
-    fn clean(&self, _: &mut dyn FnMut() -> Result<(), StorageError>) -> Result<Cleaned, StorageError> {
-        Ok(Cleaned::default())
+    fn clean(&self, _: &mut dyn FnMut() -> Result<(), StorageError>) -> Result<CleanStats, StorageError> {
+        Ok(CleanStats::default())
     }
 }
 
 #[derive(Default)]
-pub(super) struct State(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>, pub(super) Misses);
+pub(super) struct State(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>, pub(super) MissInjector);
 
 impl State {
     pub(super) fn len(&self) -> usize {
@@ -169,12 +169,12 @@ impl StateStore for State {
         })
     }
 
-    fn get_held(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+    fn get_cached(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.1.read()?;
         self.get(key)
     }
 
-    fn held_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
+    fn cached_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
         let rows = self
             .0
             .lock()
@@ -197,12 +197,12 @@ struct Snapshot<'a> {
     rows: Vec<(Vec<u8>, Vec<u8>)>,
     at: usize,
     /// Set for cache-only iterators.
-    misses: Option<&'a Misses>,
+    misses: Option<&'a MissInjector>,
 }
 
 impl Snapshot<'_> {
     fn miss(&mut self) -> Result<(), StorageError> {
-        let missed = self.misses.map_or(Ok(()), Misses::read);
+        let missed = self.misses.map_or(Ok(()), MissInjector::read);
         missed.inspect_err(|_| self.at = usize::MAX)
     }
 }
@@ -220,8 +220,8 @@ impl Rows for Snapshot<'_> {
 
     fn seek_back(&mut self, key: &[u8]) -> Result<(), StorageError> {
         self.miss()?;
-        let behind = self.rows.partition_point(|(other, _)| other.as_slice() <= key);
-        self.at = behind.checked_sub(1).unwrap_or(usize::MAX);
+        let end = self.rows.partition_point(|(other, _)| other.as_slice() <= key);
+        self.at = end.checked_sub(1).unwrap_or(usize::MAX);
         Ok(())
     }
 

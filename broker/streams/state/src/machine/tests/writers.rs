@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::moving::{move_over, tell};
+use super::moving::{apply_until_done, move_to_new_machine};
 use super::*;
 use crate::command::{Marker, MarkerKind, Numbering, Share, Storable, Write, Writer};
 use crate::error::{Error, WriterRefusal};
@@ -11,21 +11,21 @@ const STREAM: StreamId = StreamId(0);
 const DONE: Outcome = Outcome::Done { removed: 0 };
 const WRITER: Writer = Writer { id: 7, epoch: 1 };
 
-fn refused(why: WriterRefusal) -> Outcome {
-    Outcome::Refused(Error::Writer(why))
+fn refused(reason: WriterRefusal) -> Outcome {
+    Outcome::Refused(Error::Writer(reason))
 }
 
-impl Bench {
+impl Harness {
     fn with_streams(count: u64) -> Self {
-        let mut bench = Self::new();
+        let mut harness = Self::new();
         for stream in (0..count).map(StreamId) {
-            bench.command(&Command::CreateStream {
+            harness.command(&Command::CreateStream {
                 stream,
                 account: "A".into(),
                 config: config(0, STREAM),
             });
         }
-        bench
+        harness
     }
 
     fn store(&mut self, command: &dyn Storable) -> Outcome {
@@ -35,9 +35,9 @@ impl Bench {
     }
 
     fn mark(&mut self, writer: Writer, number: u64, kind: MarkerKind) -> Outcome {
-        tell(
+        apply_until_done(
             self,
-            &Command::Mark {
+            &Command::TransactionMarker {
                 stream: STREAM,
                 marker: Marker { writer, number, kind },
             },
@@ -55,7 +55,7 @@ impl Bench {
 
 fn write(writer: Writer, (first, messages): (u32, u32), is_transactional: bool) -> Write<'static> {
     Write {
-        made_ms: i64::from(first.wrapping_mul(7) % 11),
+        produced_ms: i64::from(first.wrapping_mul(7) % 11),
         leader_epoch: None,
         numbering: Some(Numbering {
             writer,
@@ -78,8 +78,8 @@ fn write(writer: Writer, (first, messages): (u32, u32), is_transactional: bool) 
 }
 
 #[test]
-fn records_are_stored_once_and_in_their_turn() {
-    let (mut bench, last) = (Bench::with_streams(1), u32::MAX >> 1);
+fn records_are_stored_once_and_in_order() {
+    let (mut harness, last) = (Harness::with_streams(1), u32::MAX >> 1);
     for (epoch, numbers, wanted) in [
         (1, (last, 3), Outcome::Stored { seq: 3 }),
         (1, (3, 1), refused(WriterRefusal::OutOfOrder)),
@@ -90,9 +90,9 @@ fn records_are_stored_once_and_in_their_turn() {
         (1, (3, 1), refused(WriterRefusal::Fenced)),
     ] {
         // Advance far beyond the duplicate window.
-        bench.now_ns += 3_600_000_000_000;
+        harness.now_ns += 3_600_000_000_000;
         assert_eq!(
-            bench.store(&write(Writer { epoch, ..WRITER }, numbers, false)),
+            harness.store(&write(Writer { epoch, ..WRITER }, numbers, false)),
             wanted,
             "{epoch} {numbers:?}"
         );
@@ -100,26 +100,26 @@ fn records_are_stored_once_and_in_their_turn() {
 }
 
 #[test]
-fn what_was_stored_before_level_2_is_known_again() {
-    let (mut bench, write) = (Bench::with_streams(1), write(WRITER, (0, 2), false));
-    assert_eq!(bench.store(&write.publish), Outcome::Stored { seq: 2 });
-    assert_eq!(bench.store(&write), Outcome::Duplicate { seq: 2 });
+fn record_stored_before_format_2_is_deduplicated() {
+    let (mut harness, write) = (Harness::with_streams(1), write(WRITER, (0, 2), false));
+    assert_eq!(harness.store(&write.publish), Outcome::Stored { seq: 2 });
+    assert_eq!(harness.store(&write), Outcome::Duplicate { seq: 2 });
 }
 
 #[test]
-fn silent_writers_go_when_others_come() {
-    let mut bench = Bench::with_streams(1);
-    bench.store(&write(WRITER, (0, 1), false));
-    bench.mark(Writer { id: 8, ..WRITER }, 1, MarkerKind::Begin);
-    bench.now_ns += 8 * 24 * 3_600_000_000_000;
-    bench.store(&write(Writer { id: 1, ..WRITER }, (0, 1), false));
-    let left = bench.machine.with(|view| view.writers(STREAM, 0, 9)).unwrap();
+fn idle_writers_expire_when_new_ones_arrive() {
+    let mut harness = Harness::with_streams(1);
+    harness.store(&write(WRITER, (0, 1), false));
+    harness.mark(Writer { id: 8, ..WRITER }, 1, MarkerKind::Begin);
+    harness.now_ns += 8 * 24 * 3_600_000_000_000;
+    harness.store(&write(Writer { id: 1, ..WRITER }, (0, 1), false));
+    let left = harness.machine.with(|view| view.writers(STREAM, 0, 9)).unwrap();
     assert_eq!(left.iter().map(|one| one.writer.id).collect::<Vec<_>>(), [1, 8]);
 }
 
 /// The model's state of a writer.
 #[derive(Default)]
-struct Author {
+struct ModelWriter {
     ended: u64,
     next: u32,
     open: Option<Vec<u64>>,
@@ -128,7 +128,7 @@ struct Author {
 proptest! {
     #[test]
     fn transactions_are_seen_whole_or_not_at_all(steps in prop::collection::vec((0..14_u8, 0..3_usize, 1..6_u32), 0..90)) {
-        let (mut bench, mut authors) = (Bench::with_streams(1), <[Author; 3]>::default());
+        let (mut harness, mut authors) = (Harness::with_streams(1), <[ModelWriter; 3]>::default());
         // `there` maps each live sequence to its producer timestamp.
         let (mut there, mut start, mut last) = (BTreeMap::new(), 1, 0);
         for (moves, (what, who, count)) in (1..).zip(steps) {
@@ -136,55 +136,55 @@ proptest! {
             let write = write(writer, (author.next, count), true);
             match (what, &mut author.open) {
                 (0..7, None) => {
-                    prop_assert_eq!(bench.store(&write), refused(WriterRefusal::NoTransaction));
-                    prop_assert_eq!(bench.mark(writer, author.ended + 1, MarkerKind::Begin), DONE);
+                    prop_assert_eq!(harness.store(&write), refused(WriterRefusal::NoTransaction));
+                    prop_assert_eq!(harness.mark(writer, author.ended + 1, MarkerKind::Begin), DONE);
                     author.open = Some(Vec::new());
                 }
                 (0..5, Some(open)) => {
                     let seqs = last + 1..=last + u64::from(count);
                     (last, author.next) = (*seqs.end(), author.next + count);
-                    prop_assert_eq!(bench.store(&write), Outcome::Stored { seq: last });
-                    prop_assert_eq!(bench.store(&write), Outcome::Duplicate { seq: last });
-                    there.extend(seqs.clone().map(|seq| (seq, write.made_ms)));
+                    prop_assert_eq!(harness.store(&write), Outcome::Stored { seq: last });
+                    prop_assert_eq!(harness.store(&write), Outcome::Duplicate { seq: last });
+                    there.extend(seqs.clone().map(|seq| (seq, write.produced_ms)));
                     open.extend(seqs);
                 }
                 (5 | 6, Some(open)) => {
                     let kind = if what == 5 { MarkerKind::Commit } else { MarkerKind::Abort };
                     there.retain(|seq, _| what == 5 || !open.contains(seq));
                     (last, author.ended, author.open) = (last + 1, author.ended + 1, None);
-                    prop_assert_eq!(bench.mark(writer, author.ended, kind), DONE);
+                    prop_assert_eq!(harness.mark(writer, author.ended, kind), DONE);
                 }
                 // Late markers.
                 (7, _) => {
-                    prop_assert_eq!(bench.mark(writer, author.ended, MarkerKind::Begin), refused(WriterRefusal::Fenced));
-                    prop_assert_eq!(bench.mark(writer, author.ended, MarkerKind::Abort), DONE);
+                    prop_assert_eq!(harness.mark(writer, author.ended, MarkerKind::Begin), refused(WriterRefusal::Fenced));
+                    prop_assert_eq!(harness.mark(writer, author.ended, MarkerKind::Abort), DONE);
                 }
                 (8, _) => {
                     let (from, to) = (start + who as u64, start + u64::from(count));
                     there.retain(|seq, _| !(from..=to).contains(seq));
-                    tell(&mut bench, &Command::Compact { stream: STREAM, ranges: vec![(from, to)], note: [1].into() });
+                    apply_until_done(&mut harness, &Command::Compact { stream: STREAM, ranges: vec![(from, to)], note: [1].into() });
                 }
                 (9, _) => {
                     start = (start + u64::from(count)).min(last + 1);
                     there = there.split_off(&start);
-                    tell(&mut bench, &Command::Purge { stream: STREAM, filter: "".into(), below_seq: start, keep: 0 });
+                    apply_until_done(&mut harness, &Command::Purge { stream: STREAM, filter: "".into(), below_seq: start, keep: 0 });
                 }
-                (10, _) => bench.clean(),
-                (11, _) => bench = move_over(bench, STREAM, moves),
-                _ => bench.reopen(),
+                (10, _) => harness.clean(),
+                (11, _) => harness = move_to_new_machine(harness, STREAM, moves),
+                _ => harness.reopen(),
             }
             let open = authors.iter().filter_map(|author| author.open.as_ref()?.first().copied()).min();
             let stable = open.map_or(last, |first| first.max(start) - 1);
-            prop_assert!(bench.positions(STREAM).iter().map(|at| &at.seq).eq(there.keys()));
-            bench.machine.with(|view| {
+            prop_assert!(harness.positions(STREAM).iter().map(|at| &at.seq).eq(there.keys()));
+            harness.machine.with(|view| {
                 let newest = view.last_stable(STREAM, &Filters::all()).unwrap();
                 assert_eq!(newest.map(|at| at.seq), there.range(..=stable).next_back().map(|(seq, _)| *seq));
                 let stream = view.stream(STREAM).unwrap();
                 assert_eq!((stream.start_seq(), stream.stable_seq(), stream.last_seq), (start, stable, last));
                 for (seq, made_ms) in &there {
-                    let periods = &stream.ledger.as_ref().unwrap().periods;
+                    let periods = &stream.txn_state.as_ref().unwrap().periods;
                     let period = periods.iter().rfind(|period| period.first_seq <= *seq).unwrap();
-                    assert!(periods.len() <= 4 && period.made_ms >= *made_ms);
+                    assert!(periods.len() <= 4 && period.max_produced_ms >= *made_ms);
                 }
             });
         }
@@ -192,29 +192,29 @@ proptest! {
 
     #[test]
     fn a_shared_message_stays_as_long_as_one_stream_has_it(order in Just(vec![0, 1, 2, 3]).prop_shuffle(), moved in 0..5_usize) {
-        let (mut bench, mut entry) = (Bench::with_streams(4), EntryBuilder::new(1));
+        let (mut harness, mut entry) = (Harness::with_streams(4), EntryBuilder::new(1));
         let record = Record::Native(Native { subject: b"0", payload: b"shared", ..Native::default() });
         entry.push_with(|out| Publish { conditions: Conditions::default(), record }.encode(STREAM, out));
         for distance in 1..4 {
             entry.push_with(|out| Share { distance, subject: distance.to_string().as_bytes(), conditions: b"" }.encode(StreamId(distance as u64), out));
         }
-        prop_assert_eq!(bench.apply(entry), vec![Outcome::Stored { seq: 1 }; 4]);
-        let (index, mut left) = (bench.index, BTreeSet::from_iter(order.clone()));
-        let check = |bench: &Bench, stream: u64| {
-            let message = bench.machine.load(&bench.positions(StreamId(stream))[0]).unwrap();
+        prop_assert_eq!(harness.apply(entry), vec![Outcome::Stored { seq: 1 }; 4]);
+        let (index, mut left) = (harness.index, BTreeSet::from_iter(order.clone()));
+        let check = |harness: &Harness, stream: u64| {
+            let message = harness.machine.load(&harness.positions(StreamId(stream))[0]).unwrap();
             assert_eq!((&message.subject[..], &message.payload[..]), (stream.to_string().as_bytes(), &b"shared"[..]));
         };
         for (step, stream) in order.into_iter().enumerate() {
             if step == moved {
-                check(&move_over(bench, StreamId(stream), 1), stream);
+                check(&move_to_new_machine(harness, StreamId(stream), 1), stream);
                 return Ok(());
             }
-            tell(&mut bench, &Command::DeleteMessage { stream: StreamId(stream), seq: 1 });
+            apply_until_done(&mut harness, &Command::DeleteMessage { stream: StreamId(stream), seq: 1 });
             left.remove(&stream);
-            bench.clean();
-            bench.reopen();
-            left.iter().for_each(|stream| check(&bench, *stream));
+            harness.clean();
+            harness.reopen();
+            left.iter().for_each(|stream| check(&harness, *stream));
         }
-        prop_assert!(bench.log.get(GROUP, index).is_err());
+        prop_assert!(harness.log.get(GROUP, index).is_err());
     }
 }

@@ -11,9 +11,9 @@ use mainstem_storage::{Batch, GroupId, StateStore, StorageError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::command::{Changed, MetaCommand, MetaOutcome};
+use super::catalog::{Moves, StreamCatalog, StreamRecord};
+use super::command::{MetaChange, MetaCommand, MetaOutcome};
 use super::members::{FIRST_GROUP, GroupRecord, Members, NodeState};
-use super::names::{Moves, Names, Placed};
 use super::rows;
 use crate::command::StreamId;
 use crate::error::Error;
@@ -29,7 +29,7 @@ pub struct MetaMachine {
 
 #[derive(Default)]
 struct State {
-    names: Names,
+    catalog: StreamCatalog,
     members: Members,
     next_id: u64,
     dirty: Dirty,
@@ -58,8 +58,8 @@ impl MetaMachine {
     }
 
     /// Runs `query` on the stream catalog.
-    pub fn with<R>(&self, look: impl FnOnce(&Names) -> R) -> R {
-        look(&self.lock().names)
+    pub fn with<R>(&self, query: impl FnOnce(&StreamCatalog) -> R) -> R {
+        query(&self.lock().catalog)
     }
 
     /// The next stream ID. No stream has had it or a higher one.
@@ -68,14 +68,14 @@ impl MetaMachine {
     }
 
     /// Runs `query` on the nodes and groups.
-    pub fn with_members<R>(&self, look: impl FnOnce(&Members) -> R) -> R {
-        look(&self.lock().members)
+    pub fn with_members<R>(&self, query: impl FnOnce(&Members) -> R) -> R {
+        query(&self.lock().members)
     }
 
     /// Runs `query` on a consistent view of the streams, nodes and groups.
-    pub fn with_all<R>(&self, look: impl FnOnce(&Names, &Members) -> R) -> R {
+    pub fn with_all<R>(&self, query: impl FnOnce(&StreamCatalog, &Members) -> R) -> R {
         let state = self.lock();
-        look(&state.names, &state.members)
+        query(&state.catalog, &state.members)
     }
 
     /// Takes the IDs of the streams whose records changed since the last call. Changes to nodes and groups are not listed.
@@ -99,26 +99,26 @@ impl State {
             next_id: 1,
             ..State::default()
         };
-        let mut rows = store.rows(&rows::first(group)..&(group.0 + 1).to_be_bytes());
-        rows.seek(&rows::first(group))?;
+        let mut rows = store.rows(&rows::first_key(group)..&(group.0 + 1).to_be_bytes());
+        rows.seek(&rows::first_key(group))?;
         while let Some((key, value)) = rows.current() {
             match rows::decode(key, value)? {
                 rows::Row::Next(stream, group) => {
                     state.next_id = state.next_id.max(stream);
                     state.members.set_next_group(group);
                 }
-                rows::Row::Node(node, is, start) => {
+                rows::Row::Node(node, node_state, start) => {
                     state.members.set_start(node.id, start);
-                    state.members.set_state(node.id, is);
+                    state.members.set_state(node.id, node_state);
                     state.members.put_node(node);
                 }
-                rows::Row::Staged(staged) => state.names.stage(staged),
-                rows::Row::LastRestore(number) => state.names.last_restore = number,
-                rows::Row::Level(level) => state.members.level = level,
+                rows::Row::Staged(staged) => state.catalog.stage(staged),
+                rows::Row::LastRestore(restore_id) => state.catalog.last_restore = restore_id,
+                rows::Row::ActiveFormat(version) => state.members.format_version = version,
                 rows::Row::Group(group) => state.members.put_group(group),
-                rows::Row::Stream(placed) => {
-                    state.next_id = state.next_id.max(placed.id.0 + 1);
-                    state.names.insert(Arc::new(placed));
+                rows::Row::Stream(record) => {
+                    state.next_id = state.next_id.max(record.id.0 + 1);
+                    state.catalog.insert(Arc::new(record));
                 }
             }
             rows.next()?;
@@ -129,8 +129,8 @@ impl State {
     /// Replaces the state after a snapshot. Marks the streams of both states as changed, and keeps the changes not taken yet,
     /// whose streams may be in neither.
     fn replace(&mut self, mut other: Self) {
-        let all = self.names.all().chain(other.names.all());
-        self.changed.extend(all.map(|placed| placed.id));
+        let all = self.catalog.all().chain(other.catalog.all());
+        self.changed.extend(all.map(|record| record.id));
         other.changed = std::mem::take(&mut self.changed);
         *self = other;
     }
@@ -144,18 +144,18 @@ impl State {
                 max_streams,
                 config,
             } => {
-                if let Some(placed) = self.names.find(&account, &config.name) {
+                if let Some(record) = self.catalog.find(&account, &config.name) {
                     // Two nodes may handle the same request concurrently.
-                    return match *placed.config == config {
-                        true => Ok(Changed::Stream(placed)),
+                    return match *record.config == config {
+                        true => Ok(MetaChange::Stream(record)),
                         false => Err(Error::StreamNameInUse),
                     };
                 }
                 if group >= FIRST_GROUP && self.members.group(group).is_none() {
                     return Err(Error::NotAvailable);
                 }
-                self.names.check_new(&account, &config, max_streams)?;
-                let placed = Arc::new(Placed {
+                self.catalog.check_new(&account, &config, max_streams)?;
+                let record = Arc::new(StreamRecord {
                     id: StreamId(self.next_id),
                     account: Arc::from(&*account),
                     group,
@@ -164,47 +164,47 @@ impl State {
                     moves: Moves::default(),
                 });
                 self.next_id += 1;
-                self.put(&placed);
-                Ok(Changed::Stream(placed))
+                self.put(&record);
+                Ok(MetaChange::Stream(record))
             }
             MetaCommand::UpdateIf { id, expected, .. }
-                if self.names.get(id).is_some_and(|now| *now.config != *expected) =>
+                if self.catalog.get(id).is_some_and(|now| *now.config != *expected) =>
             {
                 Err(Error::NotAvailable)
             }
             MetaCommand::Update { id, config } | MetaCommand::UpdateIf { id, config, .. } => {
-                let Some(before) = self.names.get(id) else {
+                let Some(before) = self.catalog.get(id) else {
                     return Err(Error::StreamNotFound);
                 };
-                if self.names.overlaps(&before.account, &config.subjects, Some(id)) {
+                if self.catalog.overlaps(&before.account, &config.subjects, Some(id)) {
                     return Err(Error::SubjectsOverlap);
                 }
-                let placed = Arc::new(Placed {
+                let record = Arc::new(StreamRecord {
                     config: Arc::new(config),
-                    ..Placed::clone(&before)
+                    ..StreamRecord::clone(&before)
                 });
-                self.put(&placed);
-                Ok(Changed::Stream(placed))
+                self.put(&record);
+                Ok(MetaChange::Stream(record))
             }
             MetaCommand::DeleteIf { id, expected }
-                if self.names.get(id).is_some_and(|now| *now.config != expected) =>
+                if self.catalog.get(id).is_some_and(|now| *now.config != expected) =>
             {
                 Err(Error::NotAvailable)
             }
             MetaCommand::Delete { id } | MetaCommand::DeleteIf { id, .. } => {
-                let Some(placed) = self.names.remove(id) else {
+                let Some(record) = self.catalog.remove(id) else {
                     return Err(Error::StreamNotFound);
                 };
-                self.note(id, 16);
-                Ok(Changed::Stream(placed))
+                self.mark_stream_dirty(id, 16);
+                Ok(MetaChange::Stream(record))
             }
             MetaCommand::PutNode(node) => {
                 if self.members.state(node.id) == NodeState::Gone {
                     return Err(Error::NodeGone);
                 }
-                self.note_node(node.id);
+                self.mark_node_dirty(node.id);
                 self.members.put_node(node);
-                Ok(Changed::Members)
+                Ok(MetaChange::Members)
             }
             MetaCommand::AddGroup(group) => {
                 // The groups of a formerly standalone node have IDs below all others.
@@ -215,109 +215,115 @@ impl State {
                 self.put_group(group)
             }
             MetaCommand::Started { node, start } => {
-                if !self.members.is_there(node) {
+                if !self.members.is_member(node) {
                     return Err(Error::NodeGone);
                 }
-                if !start.is_behind_or_is(self.members.start(node)) {
+                if !start.is_same_or_after(self.members.start(node)) {
                     return Err(Error::NodeRolledBack);
                 }
-                self.note_node(node);
+                self.mark_node_dirty(node);
                 self.members.set_start(node, start);
-                Ok(Changed::Members)
+                Ok(MetaChange::Members)
             }
             MetaCommand::SetState { node, state } => {
-                if !self.members.is_there(node) {
+                if !self.members.is_member(node) {
                     return Err(Error::NodeGone);
                 }
-                self.note_node(node);
+                self.mark_node_dirty(node);
                 self.members.set_state(node, state);
-                Ok(Changed::Members)
+                Ok(MetaChange::Members)
             }
             MetaCommand::ChangeGroup { from, to } => {
                 let is_current = self.members.group(from.id).is_some_and(|group| **group == from);
                 let mut new = to.members.difference(&from.members);
-                let is_same = (from.id, from.kept) == (to.id, to.kept);
-                if !is_current || !is_same || !new.all(|node| self.members.is_there(*node)) {
+                let is_same = (from.id, from.durability) == (to.id, to.durability);
+                if !is_current || !is_same || !new.all(|node| self.members.is_member(*node)) {
                     return Err(Error::NotAvailable);
                 }
                 self.put_group(to)
             }
             MetaCommand::RemoveGroup { group } => {
-                let holds = |placed: &Arc<Placed>| placed.group == group || placed.moves.to == Some(group);
-                if self.names.all().any(holds) || self.names.staged().any(|staged| holds(&staged.placed)) {
+                let holds =
+                    |record: &Arc<StreamRecord>| record.group == group || record.moves.to == Some(group);
+                if self.catalog.all().any(holds) || self.catalog.staged().any(|staged| holds(&staged.record))
+                {
                     return Err(Error::NotAvailable);
                 }
                 self.dirty.groups.insert(group);
                 self.dirty.bytes += 64;
                 self.members.remove_group(group);
-                Ok(Changed::Members)
+                Ok(MetaChange::Members)
             }
-            MetaCommand::UseLevel(level) => {
-                self.members.level = self.members.level.max(level);
+            MetaCommand::ActivateFormat(version) => {
+                self.members.format_version = self.members.format_version.max(version);
                 self.dirty.bytes += 16;
-                Ok(Changed::Members)
+                Ok(MetaChange::Members)
             }
             MetaCommand::Restore(command) => self.restore(command),
             MetaCommand::BeginMove { id, to } => self.begin_move(id, to),
-            MetaCommand::EndMove { id, number, moved } => self.end_move(id, number, moved),
+            MetaCommand::EndMove { id, move_id, moved } => self.end_move(id, move_id, moved),
         }
     }
 
     fn begin_move(&mut self, id: StreamId, to: u32) -> MetaOutcome {
-        let before = self.names.get(id).ok_or(Error::StreamNotFound)?;
+        let before = self.catalog.get(id).ok_or(Error::StreamNotFound)?;
         let is_possible = before.moves.to.is_none() && before.group != to && self.members.group(to).is_some();
         if !is_possible {
             return Err(Error::Moving);
         }
         let moves = Moves {
-            begun: before.moves.begun + 1,
+            last_move_id: before.moves.last_move_id + 1,
             to: Some(to),
             ..before.moves
         };
         Ok(self.put_moved(&before, before.group, moves))
     }
 
-    fn end_move(&mut self, id: StreamId, number: u64, moved: bool) -> MetaOutcome {
-        let before = self.names.get(id).ok_or(Error::StreamNotFound)?;
-        let Some((_, to)) = before.moves.current().filter(|(current, _)| *current == number) else {
+    fn end_move(&mut self, id: StreamId, move_id: u64, moved: bool) -> MetaOutcome {
+        let before = self.catalog.get(id).ok_or(Error::StreamNotFound)?;
+        let Some((_, to)) = before.moves.current().filter(|(current, _)| *current == move_id) else {
             return Err(Error::Moving);
         };
         let moves = Moves {
             to: None,
-            came_by: if moved { number } else { before.moves.came_by },
+            arrival_move_id: if moved {
+                move_id
+            } else {
+                before.moves.arrival_move_id
+            },
             ..before.moves
         };
         Ok(self.put_moved(&before, if moved { to } else { before.group }, moves))
     }
 
-    fn put_moved(&mut self, before: &Placed, group: u32, moves: Moves) -> Changed {
-        let placed = Arc::new(Placed {
+    fn put_moved(&mut self, before: &StreamRecord, group: u32, moves: Moves) -> MetaChange {
+        let record = Arc::new(StreamRecord {
             group,
             moves,
             ..before.clone()
         });
-        self.put(&placed);
-        Changed::Stream(placed)
+        self.put(&record);
+        MetaChange::Stream(record)
     }
 
     fn put_group(&mut self, group: GroupRecord) -> MetaOutcome {
         self.dirty.groups.insert(group.id);
         self.dirty.bytes += 64;
         self.members.put_group(group);
-        Ok(Changed::Members)
+        Ok(MetaChange::Members)
     }
 
-    fn note_node(&mut self, id: u64) {
+    fn mark_node_dirty(&mut self, id: u64) {
         self.dirty.nodes.insert(id);
         self.dirty.bytes += 128;
     }
 
-    fn put(&mut self, placed: &Arc<Placed>) {
-        self.names.insert(Arc::clone(placed));
-        self.note(placed.id, 512);
+    fn put(&mut self, record: &Arc<StreamRecord>) {
+        self.catalog.insert(Arc::clone(record));
+        self.mark_stream_dirty(record.id, 512);
     }
 
-    fn note(&mut self, id: StreamId, bytes: usize) {
+    fn mark_stream_dirty(&mut self, id: StreamId, bytes: usize) {
         self.dirty.streams.insert(id.0);
         self.dirty.bytes += bytes;
         self.changed.insert(id);
@@ -335,8 +341,8 @@ impl Machine for MetaMachine {
     fn checkpoint(&self, batch: &mut Batch) -> Result<(), StorageError> {
         let state = self.lock();
         for &id in &state.dirty.streams {
-            match state.names.get(StreamId(id)) {
-                Some(placed) => batch.put(rows::stream_key(self.group, StreamId(id)), rows::encode(&placed)),
+            match state.catalog.get(StreamId(id)) {
+                Some(record) => batch.put(rows::stream_key(self.group, StreamId(id)), rows::encode(&record)),
                 None => batch.delete(rows::stream_key(self.group, StreamId(id))),
             }
         }
@@ -352,17 +358,17 @@ impl Machine for MetaMachine {
             }
         }
         for &id in &state.dirty.staged {
-            match state.names.get_staged(id) {
+            match state.catalog.get_staged(id) {
                 Some(staged) => batch.put(rows::staged_key(self.group, id), rows::encode_staged(staged)),
                 None => batch.delete(rows::staged_key(self.group, id)),
             }
         }
-        if state.names.last_restore > 0 {
-            let (key, row) = rows::last_restore_row(self.group, state.names.last_restore);
+        if state.catalog.last_restore > 0 {
+            let (key, row) = rows::last_restore_row(self.group, state.catalog.last_restore);
             batch.put(key, row);
         }
-        if state.members.level > 1 {
-            let (key, row) = rows::level_row(self.group, state.members.level);
+        if state.members.format_version > 1 {
+            let (key, row) = rows::active_format_row(self.group, state.members.format_version);
             batch.put(key, row);
         }
         let next = rows::encode_next(state.next_id, state.members.next_group());
@@ -388,11 +394,11 @@ impl Machine for MetaMachine {
 
 #[cfg(test)]
 mod tests {
-    use mainstem_storage::Kept;
+    use mainstem_storage::Durability;
 
     use super::*;
     use crate::config::StreamConfig;
-    use crate::meta::{NodeRecord, Start};
+    use crate::meta::{NodeRecord, StartId};
 
     fn state(nodes: &[u64]) -> State {
         let mut state = State::default();
@@ -408,13 +414,13 @@ mod tests {
 
     fn add_group(state: &mut State, members: &[u64]) -> GroupRecord {
         let id = state.members.next_group();
-        let group = GroupRecord::new(id, Kept::Synced, members.iter().copied().collect());
+        let group = GroupRecord::new(id, Durability::Synced, members.iter().copied().collect());
         state.apply(MetaCommand::AddGroup(group.clone())).unwrap();
         group
     }
 
     #[test]
-    fn of_two_changes_of_a_group_one_takes_effect() {
+    fn concurrent_group_changes_apply_only_once() {
         let mut state = state(&[1, 2, 3, 4]);
         let from = add_group(&mut state, &[1, 2, 3]);
         let to = |members: &[u64]| MetaCommand::ChangeGroup {
@@ -429,13 +435,13 @@ mod tests {
         assert!(state.apply(to(&[2, 3, 4])).is_err());
         let group = state.members.group(from.id).unwrap();
         assert_eq!(
-            (&group.members, &group.founders),
+            (&group.members, &group.initial_voters),
             (&[1, 2, 4].into(), &[1, 2, 3].into())
         );
     }
 
     #[test]
-    fn what_went_just_before_a_snapshot_is_looked_at() {
+    fn deletion_before_a_snapshot_is_still_reported() {
         let mut state = state(&[1]);
         let group = add_group(&mut state, &[1]).id;
         let created = state.apply(MetaCommand::Create {
@@ -445,16 +451,16 @@ mod tests {
             max_streams: -1,
             config: StreamConfig::default(),
         });
-        let Ok(Changed::Stream(placed)) = created else {
+        let Ok(MetaChange::Stream(record)) = created else {
             panic!("{created:?}");
         };
-        state.apply(MetaCommand::Delete { id: placed.id }).unwrap();
+        state.apply(MetaCommand::Delete { id: record.id }).unwrap();
         state.replace(State::default());
-        assert_eq!(state.changed, [placed.id].into());
+        assert_eq!(state.changed, [record.id].into());
     }
 
     #[test]
-    fn a_node_that_is_gone_stays_so() {
+    fn gone_state_is_final() {
         let mut state = state(&[1, 2]);
         let set = |node, to| MetaCommand::SetState { node, state: to };
         state.apply(set(2, NodeState::Draining)).unwrap();
@@ -470,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_with_streams_stays_and_numbers_are_not_used_again() {
+    fn used_groups_cannot_be_removed_and_ids_are_not_reused() {
         let mut state = state(&[1]);
         let (empty, used) = (add_group(&mut state, &[1]), add_group(&mut state, &[1]));
         let create = MetaCommand::Create {
@@ -483,16 +489,16 @@ mod tests {
                 ..StreamConfig::default()
             },
         };
-        let Ok(Changed::Stream(placed)) = state.apply(create) else {
+        let Ok(MetaChange::Stream(record)) = state.apply(create) else {
             panic!("the stream was not created");
         };
         let remove = |group| MetaCommand::RemoveGroup { group };
         assert!(state.apply(remove(used.id)).is_err());
         // A group that is the target of a move cannot be removed either.
-        let (id, to) = (placed.id, empty.id);
-        let end = |number| MetaCommand::EndMove {
+        let (id, to) = (record.id, empty.id);
+        let end = |move_id| MetaCommand::EndMove {
             id,
-            number,
+            move_id,
             moved: false,
         };
         state.apply(MetaCommand::BeginMove { id, to }).unwrap();
@@ -506,11 +512,11 @@ mod tests {
     }
 
     #[test]
-    fn a_start_that_was_there_already_is_refused() {
+    fn rolled_back_start_is_refused() {
         let mut state = state(&[1]);
-        let started = |number, word| MetaCommand::Started {
+        let started = |count, nonce| MetaCommand::Started {
             node: 1,
-            start: Start { number, word },
+            start: StartId { number: count, nonce },
         };
         state.apply(started(2, 7)).unwrap();
         state.apply(started(2, 7)).unwrap();

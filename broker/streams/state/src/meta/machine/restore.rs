@@ -9,7 +9,7 @@ use super::State;
 use crate::command::StreamId;
 use crate::error::Error;
 use crate::meta::members::FIRST_GROUP;
-use crate::meta::{Changed, Invalid, MetaOutcome, Placed, rows};
+use crate::meta::{InvalidMetadata, MetaChange, MetaOutcome, StreamRecord, rows};
 
 /// Identifies a backup or restore by the node that runs it and a random number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,14 +23,14 @@ pub struct Staged {
     pub owner: OperationId,
     /// Part of a cluster restore, which keeps stream IDs because rows of other streams refer to them.
     pub keeps_id: bool,
-    pub placed: Arc<Placed>,
+    pub record: Arc<StreamRecord>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum RestoreCommand {
     /// Starts a cluster restore and cancels all others. Its streams arrive with `move_id`, which fences earlier attempts.
     Begin {
-        number: u64,
+        move_id: u64,
         next_id: u64,
     },
     Stage(Staged),
@@ -55,18 +55,18 @@ impl Staged {
         out.put_u64(self.owner.node);
         out.put_u64(self.owner.token);
         out.put_u8(self.keeps_id.into());
-        out.put_varint(self.placed.id.0);
-        out.extend_from_slice(&rows::encode(&self.placed));
+        out.put_varint(self.record.id.0);
+        out.extend_from_slice(&rows::encode(&self.record));
     }
 
-    pub(in crate::meta) fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+    pub(in crate::meta) fn decode(bytes: &mut Reader<'_>) -> Result<Self, InvalidMetadata> {
         Ok(Self {
             owner: OperationId {
                 node: bytes.u64()?,
                 token: bytes.u64()?,
             },
             keeps_id: bytes.u8()? != 0,
-            placed: Arc::new(rows::decode_placed(StreamId(bytes.varint()?), bytes)?),
+            record: Arc::new(rows::decode_stream(StreamId(bytes.varint()?), bytes)?),
         })
     }
 }
@@ -74,9 +74,9 @@ impl Staged {
 impl RestoreCommand {
     pub(in crate::meta) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Begin { number, next_id } => {
+            Self::Begin { move_id, next_id } => {
                 out.put_u8(BEGIN);
-                out.put_varint(*number);
+                out.put_varint(*move_id);
                 out.put_varint(*next_id);
             }
             Self::Stage(staged) => {
@@ -100,10 +100,10 @@ impl RestoreCommand {
         }
     }
 
-    pub(in crate::meta) fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+    pub(in crate::meta) fn decode(bytes: &mut Reader<'_>) -> Result<Self, InvalidMetadata> {
         Ok(match bytes.u8()? {
             BEGIN => Self::Begin {
-                number: bytes.varint()?,
+                move_id: bytes.varint()?,
                 next_id: bytes.varint()?,
             },
             STAGE => Self::Stage(Staged::decode(bytes)?),
@@ -113,7 +113,7 @@ impl RestoreCommand {
                 max_streams: bytes.signed()?,
             },
             DISCARD => Self::Discard { token: bytes.u64()? },
-            other => return Err(Invalid::Kind(other)),
+            other => return Err(InvalidMetadata::Kind(other)),
         })
     }
 }
@@ -125,44 +125,44 @@ fn cancelled() -> Error {
 impl State {
     pub(super) fn restore(&mut self, command: RestoreCommand) -> MetaOutcome {
         match command {
-            RestoreCommand::Begin { number, next_id } => {
+            RestoreCommand::Begin { move_id, next_id } => {
                 self.check_empty()?;
-                if number <= self.names.last_restore {
+                if move_id <= self.catalog.last_restore {
                     return Err(Error::NotAvailable);
                 }
-                (self.names.last_restore, self.next_id) = (number, self.next_id.max(next_id));
+                (self.catalog.last_restore, self.next_id) = (move_id, self.next_id.max(next_id));
                 self.unstage(|_| true);
             }
-            RestoreCommand::Stage(staged) => return self.stage(staged).map(Changed::Stream),
+            RestoreCommand::Stage(staged) => return self.stage(staged).map(MetaChange::Stream),
             RestoreCommand::Publish {
                 token,
                 count,
                 max_streams,
             } => {
                 let is_own = |staged: &Staged| staged.owner.token == token;
-                let own: Vec<_> = self.names.staged().filter(|staged| is_own(staged)).collect();
+                let own: Vec<_> = self.catalog.staged().filter(|staged| is_own(staged)).collect();
                 if own.len() as u64 != count {
                     return Err(cancelled());
                 }
                 for staged in own.iter().filter(|staged| !staged.keeps_id) {
-                    self.names
-                        .check_new(&staged.placed.account, &staged.placed.config, max_streams)?;
+                    self.catalog
+                        .check_new(&staged.record.account, &staged.record.config, max_streams)?;
                 }
-                for placed in self.unstage(is_own) {
-                    self.put(&placed);
+                for record in self.unstage(is_own) {
+                    self.put(&record);
                 }
             }
             RestoreCommand::Discard { token } => drop(self.unstage(|staged| staged.owner.token == token)),
         }
-        Ok(Changed::Members)
+        Ok(MetaChange::Members)
     }
 
     fn check_empty(&self) -> Result<(), Error> {
-        match self.names.all().next() {
-            Some(placed) => Err(Error::InvalidStream(
+        match self.catalog.all().next() {
+            Some(record) => Err(Error::InvalidStream(
                 format!(
                     "the cluster is not empty: account {:?} has stream {:?}",
-                    placed.account, placed.config.name
+                    record.account, record.config.name
                 )
                 .into(),
             )),
@@ -170,37 +170,39 @@ impl State {
         }
     }
 
-    fn stage(&mut self, mut staged: Staged) -> Result<Arc<Placed>, Error> {
-        if staged.placed.group >= FIRST_GROUP && self.members.group(staged.placed.group).is_none() {
+    fn stage(&mut self, mut staged: Staged) -> Result<Arc<StreamRecord>, Error> {
+        if staged.record.group >= FIRST_GROUP && self.members.group(staged.record.group).is_none() {
             return Err(Error::NotAvailable);
         }
         let repeated = match staged.keeps_id {
-            true if staged.placed.moves.came_by != self.names.last_restore => return Err(cancelled()),
-            true => self.names.get_staged(staged.placed.id),
-            false => self.names.staged().find(|other| other.owner == staged.owner),
+            true if staged.record.moves.arrival_move_id != self.catalog.last_restore => {
+                return Err(cancelled());
+            }
+            true => self.catalog.get_staged(staged.record.id),
+            false => self.catalog.staged().find(|other| other.owner == staged.owner),
         };
         if let Some(repeated) = repeated {
-            return Ok(Arc::clone(&repeated.placed));
+            return Ok(Arc::clone(&repeated.record));
         }
         if staged.keeps_id {
             self.check_empty()?;
         } else {
-            Arc::make_mut(&mut staged.placed).id = StreamId(self.next_id);
+            Arc::make_mut(&mut staged.record).id = StreamId(self.next_id);
             self.next_id += 1;
         }
-        let placed = Arc::clone(&staged.placed);
-        self.dirty.staged.insert(placed.id);
+        let record = Arc::clone(&staged.record);
+        self.dirty.staged.insert(record.id);
         self.dirty.bytes += 512;
-        self.names.stage(staged);
-        Ok(placed)
+        self.catalog.stage(staged);
+        Ok(record)
     }
 
-    fn unstage(&mut self, is_selected: impl Fn(&Staged) -> bool) -> Vec<Arc<Placed>> {
-        let selected = self.names.staged().filter(|staged| is_selected(staged));
-        let selected: Vec<_> = selected.map(|staged| Arc::clone(&staged.placed)).collect();
-        for placed in &selected {
-            self.names.unstage(placed.id);
-            self.dirty.staged.insert(placed.id);
+    fn unstage(&mut self, is_selected: impl Fn(&Staged) -> bool) -> Vec<Arc<StreamRecord>> {
+        let selected = self.catalog.staged().filter(|staged| is_selected(staged));
+        let selected: Vec<_> = selected.map(|staged| Arc::clone(&staged.record)).collect();
+        for record in &selected {
+            self.catalog.unstage(record.id);
+            self.dirty.staged.insert(record.id);
         }
         selected
     }
@@ -219,17 +221,17 @@ mod tests {
         state.restore(command)
     }
 
-    fn stage(number: u64, keeps_id: bool) -> RestoreCommand {
+    fn stage(move_id: u64, keeps_id: bool) -> RestoreCommand {
         let config = Arc::new(StreamConfig {
             name: "S".into(),
             ..StreamConfig::default()
         });
         let moves = Moves {
-            begun: number,
-            came_by: number,
+            last_move_id: move_id,
+            arrival_move_id: move_id,
             to: None,
         };
-        let placed = Arc::new(Placed {
+        let record = Arc::new(StreamRecord {
             id: StreamId(5),
             account: "A".into(),
             group: 1,
@@ -240,10 +242,10 @@ mod tests {
         RestoreCommand::Stage(Staged {
             owner: OperationId {
                 node: 1,
-                token: number,
+                token: move_id,
             },
             keeps_id,
-            placed,
+            record,
         })
     }
 
@@ -258,27 +260,27 @@ mod tests {
     #[test]
     fn a_new_attempt_fences_the_previous_one() {
         let state = &mut State::default();
-        for number in [1, 2] {
-            apply(state, RestoreCommand::Begin { number, next_id: 9 }).unwrap();
-            apply(state, stage(number, true)).unwrap();
+        for move_id in [1, 2] {
+            apply(state, RestoreCommand::Begin { move_id, next_id: 9 }).unwrap();
+            apply(state, stage(move_id, true)).unwrap();
         }
-        assert!(state.names.find("A", "S").is_none());
+        assert!(state.catalog.find("A", "S").is_none());
         assert_eq!(
-            state.names.check_new("B", &StreamConfig::default(), -1),
+            state.catalog.check_new("B", &StreamConfig::default(), -1),
             Err(Error::NotAvailable)
         );
         assert_eq!(apply(state, stage(1, true)), Err(cancelled()));
         assert_eq!(apply(state, publish(1)), Err(cancelled()));
         apply(state, publish(2)).unwrap();
         assert_eq!(
-            (state.names.find("A", "S").unwrap().id, state.next_id),
+            (state.catalog.find("A", "S").unwrap().id, state.next_id),
             (StreamId(5), 9)
         );
         assert!(
             apply(
                 state,
                 RestoreCommand::Begin {
-                    number: 3,
+                    move_id: 3,
                     next_id: 9
                 }
             )
@@ -295,6 +297,6 @@ mod tests {
         apply(state, publish(2)).unwrap();
         assert_eq!(apply(state, publish(1)), Err(Error::StreamNameInUse));
         apply(state, RestoreCommand::Discard { token: 1 }).unwrap();
-        assert_eq!(state.names.load(1).streams, 1);
+        assert_eq!(state.catalog.load(1).streams, 1);
     }
 }

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_topics::records::Producing;
+use mainstem_topics::records::PendingProduce;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
-use wire_kafka::{Entry, ErrorCode};
+use wire_kafka::{ErrorCode, RecordContents};
 
 use crate::rest::error::{Code, Error, Result};
 use crate::rest::format::{self, Datum, Encoder, Format, Selector, Strategy};
@@ -85,7 +85,7 @@ struct Prepared {
 pub(super) struct Pending {
     /// One entry per record. Each `Ok` entry awaits its outcome from `producing`.
     receipts: Vec<Result<Receipt>>,
-    producing: Producing,
+    producing: PendingProduce,
 }
 
 type Encoders = HashMap<Selector, Result<Arc<Encoder>>>;
@@ -138,7 +138,7 @@ async fn try_submit(context: &Context, objects: &[Bytes]) -> Result<Pending> {
             .map(|datum| datum.as_ref().map(|(_, bytes)| &bytes[..]));
         entries.push((
             record.partition,
-            Entry {
+            RecordContents {
                 timestamp_ms: record.timestamp_ms,
                 key,
                 value,
@@ -232,7 +232,7 @@ impl Pending {
     pub(super) fn failed(error: &Error, count: usize) -> Self {
         Self {
             receipts: (0..count).map(|_| Err(error.clone())).collect(),
-            producing: Producing::default(),
+            producing: PendingProduce::default(),
         }
     }
 

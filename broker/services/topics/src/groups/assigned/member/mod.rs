@@ -12,7 +12,8 @@ use wire_kafka::messages::{
 
 use super::assignor::Assignor;
 use super::{
-    AWAY, Beat, Caller, Circumstances, JOINS, PartitionCounts, Partitions, Refused, TopicId, refuse,
+    Beat, Caller, HeartbeatContext, JOIN_EPOCH, PartitionCounts, Partitions, Refused, STATIC_LEAVE_EPOCH,
+    TopicId, refuse,
 };
 
 /// Limits on the compiled size of a subscription pattern, and on the number of named topics.
@@ -21,7 +22,7 @@ const MAX_TOPICS: usize = 10_000;
 /// Most patterns compile within this, and are accounted as such.
 const SMALL_PATTERN_BYTES: usize = 16 << 10;
 /// Minimum interval between matching a pattern against all topics.
-const MATCHING: Duration = Duration::from_secs(3);
+const PATTERN_REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A member's subscribed topic names and pattern.
 #[derive(Clone, Default)]
@@ -43,33 +44,33 @@ pub(super) struct Member {
     resolved: Instant,
     pub(super) epoch: i32,
     /// The epoch in its last heartbeat. It may have missed the responses since then.
-    said_epoch: i32,
+    reported_epoch: i32,
     /// The member has lost no partition since this epoch.
-    pub(super) whole_since: i32,
+    pub(super) min_commit_epoch: i32,
     pub(super) target: Partitions,
     assigned: Partitions,
     /// Partitions that it must revoke, and the deadline.
     revoked: Option<(Partitions, Instant)>,
-    rebalance: Duration,
-    until: Instant,
+    rebalance_timeout: Duration,
+    session_deadline: Instant,
 }
 
 impl Subscription {
     /// Returns the subscription after a heartbeat, or `None` if the heartbeat does not set one.
-    fn after(&self, beat: &Beat) -> Result<Option<Self>, Refused> {
-        if beat.topics.is_none() && beat.pattern.is_none() {
+    fn updated_by(&self, request: &Beat) -> Result<Option<Self>, Refused> {
+        if request.topics.is_none() && request.pattern.is_none() {
             return Ok(None);
         }
-        let names = beat.topics.as_ref().unwrap_or(&self.names).clone();
+        let names = request.topics.as_ref().unwrap_or(&self.names).clone();
         if names.len() > MAX_TOPICS {
             return refuse(ErrorCode::INVALID_REQUEST, "too many topics");
         }
         let compile = |text: &str| RegexBuilder::new(text).size_limit(MAX_PATTERN_BYTES).build();
-        let pattern = match beat.pattern.as_deref() {
+        let pattern = match request.pattern.as_deref() {
             None => self.pattern.clone(),
             Some("") => None,
             Some(text) => match compile(text).and_then(|_| compile(&format!("^(?:{text})$"))) {
-                Ok(whole) => Some((text.to_owned(), whole)),
+                Ok(anchored) => Some((text.to_owned(), anchored)),
                 // The regex error would repeat the whole pattern, which may be long.
                 Err(_) => {
                     return refuse(
@@ -99,8 +100,8 @@ impl Subscription {
     }
 }
 
-fn owned(beat: &Beat) -> Option<Partitions> {
-    let topics = beat.owned.as_ref()?.iter();
+fn owned(request: &Beat) -> Option<Partitions> {
+    let topics = request.owned.as_ref()?.iter();
     Some(
         topics
             .flat_map(|topic| topic.partitions.iter().map(|partition| (topic.id, *partition)))
@@ -123,23 +124,23 @@ fn by_topic(partitions: &Partitions) -> Vec<TopicPartitions> {
 }
 
 impl Member {
-    pub(super) fn new(beat: &Beat, at: &Circumstances<'_>) -> Self {
+    pub(super) fn new(request: &Beat, context: &HeartbeatContext<'_>) -> Self {
         Self {
-            instance: beat.instance.clone(),
-            rack: beat.rack.clone(),
-            client: at.caller.clone(),
+            instance: request.instance.clone(),
+            rack: request.rack.clone(),
+            client: context.caller.clone(),
             assignor: None,
             subscription: Subscription::default(),
             topics: PartitionCounts::new(),
-            resolved: at.now,
-            epoch: JOINS,
-            said_epoch: JOINS,
-            whole_since: JOINS,
+            resolved: context.now,
+            epoch: JOIN_EPOCH,
+            reported_epoch: JOIN_EPOCH,
+            min_commit_epoch: JOIN_EPOCH,
             target: Partitions::new(),
             assigned: Partitions::new(),
             revoked: None,
-            rebalance: Duration::ZERO,
-            until: at.now,
+            rebalance_timeout: Duration::ZERO,
+            session_deadline: context.now,
         }
     }
 
@@ -157,82 +158,91 @@ impl Member {
 
     /// Replaces this member's previous incarnation, and releases that one's partitions. Returns whether the topics or assignor
     /// differ.
-    pub(super) fn succeed(&mut self, before: Self, held: &mut Partitions) -> bool {
+    pub(super) fn take_over(&mut self, before: Self, held: &mut Partitions) -> bool {
         before.release_all(held);
         self.target = before.target;
         (&self.topics, self.assignor) != (&before.topics, before.assignor)
     }
 
     /// Applies a heartbeat. Returns whether the member's topics or assignor changed.
-    pub(super) fn hear(&mut self, beat: &Beat, at: &Circumstances<'_>) -> Result<bool, Refused> {
-        if !(self.said_epoch..=self.epoch).contains(&beat.epoch) {
+    pub(super) fn apply_heartbeat(
+        &mut self,
+        request: &Beat,
+        context: &HeartbeatContext<'_>,
+    ) -> Result<bool, Refused> {
+        if !(self.reported_epoch..=self.epoch).contains(&request.epoch) {
             return refuse(
                 ErrorCode::FENCED_MEMBER_EPOCH,
                 "member is fenced: it must abandon all partitions and rejoin",
             );
         }
-        let assignor = match beat.assignor.as_deref().map(Assignor::of) {
+        let assignor = match request.assignor.as_deref().map(Assignor::from_name) {
             Some(None) => {
                 return refuse(
                     ErrorCode::UNSUPPORTED_ASSIGNOR,
                     "unsupported assignor; supported: uniform, range",
                 );
             }
-            said => said.flatten().or(self.assignor),
+            requested => requested.flatten().or(self.assignor),
         };
-        let changed = self.subscription.after(beat)?;
-        let mut is_other = assignor != self.assignor;
-        if changed.is_some() || self.subscription.pattern.is_none() || at.now >= self.resolved + MATCHING {
-            let topics = (at.resolve)(changed.as_ref().unwrap_or(&self.subscription));
+        let changed = self.subscription.updated_by(request)?;
+        let mut has_changed = assignor != self.assignor;
+        if changed.is_some()
+            || self.subscription.pattern.is_none()
+            || context.now >= self.resolved + PATTERN_REFRESH_INTERVAL
+        {
+            let topics = (context.resolve)(changed.as_ref().unwrap_or(&self.subscription));
             let topics = topics.map_err(|error| (error, String::new()))?;
-            is_other |= topics != self.topics;
-            (self.topics, self.resolved) = (topics, at.now);
+            has_changed |= topics != self.topics;
+            (self.topics, self.resolved) = (topics, context.now);
         }
         if let Some(changed) = changed {
             self.subscription = changed;
         }
-        if let Ok(timeout_ms) = beat.rebalance_timeout_ms.try_into() {
-            self.rebalance = Duration::from_millis(timeout_ms);
+        if let Ok(timeout_ms) = request.rebalance_timeout_ms.try_into() {
+            self.rebalance_timeout = Duration::from_millis(timeout_ms);
         }
-        (self.assignor, self.said_epoch, self.until) = (assignor, beat.epoch, at.now + at.session);
-        Ok(is_other)
+        (self.assignor, self.reported_epoch, self.session_deadline) =
+            (assignor, request.epoch, context.now + context.session);
+        Ok(has_changed)
     }
 
     /// Advances the member towards its target. Returns its assignment, unless the member is known to have it already.
-    pub(super) fn advance(
+    pub(super) fn reconcile(
         &mut self,
-        beat: &Beat,
+        request: &Beat,
         epoch: i32,
         held: &mut Partitions,
         now: Instant,
     ) -> Option<Box<Assignment>> {
-        let (owned, had) = (owned(beat), self.assigned.len());
-        let is_given_up = |(revoked, _): &mut (Partitions, _)| {
+        let (owned, previous_len) = (owned(request), self.assigned.len());
+        let is_released = |(revoked, _): &mut (Partitions, _)| {
             owned.as_ref().is_some_and(|owned| owned.is_disjoint(revoked))
         };
-        let given_up = self.revoked.take_if(is_given_up);
-        given_up.iter().for_each(|(revoked, _)| release(held, revoked));
+        let released = self.revoked.take_if(is_released);
+        released.iter().for_each(|(revoked, _)| release(held, revoked));
         let surplus = &self.assigned - &self.target;
-        if self.revoked.is_none() && (surplus.is_empty() || given_up.is_some()) {
-            if given_up.is_some() || self.epoch == JOINS {
-                self.whole_since = epoch;
+        if self.revoked.is_none() && (surplus.is_empty() || released.is_some()) {
+            if released.is_some() || self.epoch == JOIN_EPOCH {
+                self.min_commit_epoch = epoch;
             }
             // A member with more to revoke stays one epoch behind, since it will only have lost those partitions in the next.
             self.epoch = epoch - i32::from(!surplus.is_empty());
-            self.whole_since = self.whole_since.min(self.epoch);
+            self.min_commit_epoch = self.min_commit_epoch.min(self.epoch);
         }
         if self.revoked.is_none() && surplus.is_empty() {
             self.assigned
                 .extend(self.target.iter().filter(|partition| held.insert(**partition)));
         } else if self.revoked.is_none() {
             self.assigned = &self.assigned - &surplus;
-            self.revoked = Some((surplus, now + self.rebalance));
+            self.revoked = Some((surplus, now + self.rebalance_timeout));
         }
         // After an error, a member resends all fields.
-        let is_unsure = beat.epoch != self.epoch || (owned.is_some() && beat.rebalance_timeout_ms >= 0);
-        let is_news =
-            is_unsure || self.assigned.len() != had || owned.is_some_and(|owned| owned != self.assigned);
-        is_news.then(|| {
+        let is_unsure = request.epoch != self.epoch || (owned.is_some() && request.rebalance_timeout_ms >= 0);
+        let must_send = is_unsure
+            || self.assigned.len() != previous_len
+            || owned.is_some_and(|owned| owned != self.assigned);
+        must_send.then(|| {
             Box::new(Assignment {
                 topics: by_topic(&self.assigned),
             })
@@ -240,9 +250,9 @@ impl Member {
     }
 
     /// Releases a restarting static member's partitions, but keeps its target.
-    pub(super) fn step_out(&mut self, held: &mut Partitions) {
+    pub(super) fn leave_temporarily(&mut self, held: &mut Partitions) {
         self.release_all(held);
-        (self.epoch, self.assigned, self.revoked) = (AWAY, Partitions::new(), None);
+        (self.epoch, self.assigned, self.revoked) = (STATIC_LEAVE_EPOCH, Partitions::new(), None);
     }
 
     pub(super) fn release_all(&self, held: &mut Partitions) {
@@ -252,12 +262,16 @@ impl Member {
             .for_each(|(revoked, _)| release(held, revoked));
     }
 
-    pub(super) fn has_reached(&self, epoch: i32) -> bool {
+    pub(super) fn is_reconciled(&self, epoch: i32) -> bool {
         self.epoch == epoch && self.assigned.len() == self.target.len()
     }
 
-    pub(super) fn is_gone(&self, now: Instant) -> bool {
-        now >= self.until || self.revoked.as_ref().is_some_and(|(_, until)| now >= *until)
+    pub(super) fn is_expired(&self, now: Instant) -> bool {
+        now >= self.session_deadline
+            || self
+                .revoked
+                .as_ref()
+                .is_some_and(|(_, deadline)| now >= *deadline)
     }
 
     pub(super) fn describe(&self, id: &str, name: &dyn Fn(&TopicId) -> Option<String>) -> DescribedConsumer {
@@ -287,8 +301,8 @@ impl Member {
     }
 }
 
-fn release(held: &mut Partitions, some: &Partitions) {
-    for partition in some {
+fn release(held: &mut Partitions, partitions: &Partitions) {
+    for partition in partitions {
         held.remove(partition);
     }
 }

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use mainstem_rpc::topics::{AssignedMember, PartitionCount, PartitionSet};
 
-use super::{Assignor, Beat, Caller, JOINS, Member, Partitions, Subscription, TopicId, by_topic};
+use super::{Assignor, Beat, Caller, JOIN_EPOCH, Member, Partitions, Subscription, TopicId, by_topic};
 
 fn encode(partitions: &Partitions) -> Vec<PartitionSet> {
     by_topic(partitions)
         .into_iter()
-        .map(|of| PartitionSet {
-            topic_id: Bytes::copy_from_slice(&of.id),
-            partitions: of.partitions,
+        .map(|topic| PartitionSet {
+            topic_id: Bytes::copy_from_slice(&topic.id),
+            partitions: topic.partitions,
         })
         .collect()
 }
@@ -43,7 +43,7 @@ impl Member {
             pattern: self.subscription.pattern.as_ref().map(|(text, _)| text.clone()),
             topics: topics.collect(),
             epoch: self.epoch,
-            whole_since: self.whole_since,
+            whole_since: self.min_commit_epoch,
             target: encode(&self.target),
             assigned: encode(&self.assigned),
             revoked: self
@@ -51,7 +51,7 @@ impl Member {
                 .iter()
                 .flat_map(|(revoked, _)| encode(revoked))
                 .collect(),
-            rebalance_ms: self.rebalance.as_millis() as u32,
+            rebalance_ms: self.rebalance_timeout.as_millis() as u32,
         }
     }
 
@@ -70,7 +70,7 @@ impl Member {
         let topics = stored
             .topics
             .iter()
-            .map(|of| Some((TopicId::try_from(&*of.topic_id).ok()?, of.count)));
+            .map(|topic| Some((TopicId::try_from(&*topic.topic_id).ok()?, topic.count)));
         let (assigned, revoked) = (decode(stored.assigned)?, decode(stored.revoked)?);
         let rebalance = Duration::from_millis(stored.rebalance_ms.into());
         held.extend(assigned.union(&revoked));
@@ -82,19 +82,19 @@ impl Member {
                 host: stored.host,
                 ..Caller::default()
             },
-            assignor: stored.assignor.as_deref().and_then(Assignor::of),
-            subscription: Subscription::default().after(&subscribed).ok()??,
+            assignor: stored.assignor.as_deref().and_then(Assignor::from_name),
+            subscription: Subscription::default().updated_by(&subscribed).ok()??,
             topics: topics.collect::<Option<_>>()?,
             resolved: now,
             epoch: stored.epoch,
             // The member may have missed any number of responses.
-            said_epoch: JOINS,
-            whole_since: stored.whole_since,
+            reported_epoch: JOIN_EPOCH,
+            min_commit_epoch: stored.whole_since,
             target: decode(stored.target)?,
             assigned,
             revoked: (!revoked.is_empty()).then(|| (revoked, now + rebalance)),
-            rebalance,
-            until: now + session,
+            rebalance_timeout: rebalance,
+            session_deadline: now + session,
         })
     }
 }

@@ -1,0 +1,102 @@
+//! Kafka benchmarks other than throughput: latency at a fixed rate, and the cost of idle partitions.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow};
+
+use super::topic::Topic;
+use super::{Client, Flow, check_produce_response, consume};
+use crate::Target;
+use crate::counters::RunCounters;
+use crate::meter::Meter;
+use crate::poll::sleep_until;
+use crate::report::{Latency, Report, Streams, Unit, histogram};
+
+impl Flow {
+    /// Measures the time from a batch's scheduled send to its consumption, in one partition. An equally long unmeasured warm-up
+    /// comes first.
+    pub(super) fn measure_latency(
+        &self,
+        topic: &Topic,
+        target: &Target,
+        (rate, time): (u32, Duration),
+        report: &mut Report,
+    ) -> Result<()> {
+        let (address, partition, batch_records) =
+            (&topic.leaders[0], (&*topic.name, 0), u64::from(self.batch));
+        self.produce_first_batch(address, partition)?;
+        let interval = Duration::from_secs(batch_records) / rate.max(1);
+        let batches = (2.0 * time.div_duration_f64(interval)) as u32;
+        let (counters, meter) = (&RunCounters::new(1, u64::MAX), Meter::start(&target.server_pids)?);
+        let due = |batch: u32| meter.started + interval * batch;
+        let (mut delays, mut samples) = (histogram()?, histogram()?);
+        let mut produce = || {
+            let (mut client, frame) = (Client::open(address)?, self.frame(partition.0, 0));
+            for batch in (1..=batches).take_while(|_| !counters.is_aborted()) {
+                sleep_until(due(batch));
+                client.write(&frame)?;
+                if batch > batches / 2 {
+                    delays.saturating_record(due(batch).elapsed().as_nanos() as u64);
+                }
+                if batch >= self.window {
+                    client.read_response(check_produce_response)?;
+                }
+            }
+            // Return the client to keep its connection open until everything is consumed.
+            Ok(client)
+        };
+        report.published = thread::scope(|scope| {
+            let producer = scope.spawn(|| counters.abort_on_error(produce()));
+            let read = consume::read(
+                address,
+                partition,
+                u64::from(batches + 1) * batch_records,
+                counters,
+                |offsets| {
+                    let received =
+                        (offsets.start / batch_records) as u32..(offsets.end / batch_records) as u32;
+                    for batch in received.filter(|batch| *batch > batches / 2) {
+                        samples.saturating_record(due(batch).elapsed().as_nanos() as u64);
+                    }
+                },
+            );
+            let read = counters.abort_on_error(read);
+            producer
+                .join()
+                .map_err(|_| anyhow!("the producer has failed"))?
+                .and(read)
+        })?;
+        (report.latency, report.send_delay) = (
+            Some(Latency::from_histogram(&samples)),
+            Some(Latency::from_histogram(&delays)),
+        );
+        meter.stop(Instant::now(), report.published, report)
+    }
+
+    /// Measures idle partitions. Creation ends when the last partition accepts records; the broker then settles for `time`
+    /// before it is measured for `time`.
+    pub(super) fn measure_idle(
+        &self,
+        topic: &Topic,
+        target: &Target,
+        time: Duration,
+        report: &mut Report,
+    ) -> Result<()> {
+        let (last, created) = (self.partitions - 1, self.partitions as u64);
+        self.produce_first_batch(&topic.leaders[last], (&topic.name, last))?;
+        let create_seconds = topic.requested_at.elapsed().as_secs_f64();
+        (report.unit, report.streams) = (
+            Unit::Stream,
+            Some(Streams {
+                created,
+                create_seconds,
+                put_off: 0,
+            }),
+        );
+        sleep_until(Instant::now() + time);
+        let meter = Meter::start(&target.server_pids)?;
+        sleep_until(meter.started + time);
+        meter.stop(Instant::now(), created, report)
+    }
+}

@@ -1,0 +1,61 @@
+//! Finds the nodes that are running when this one starts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstem_transport::{Hello, NodeId, Transport};
+
+use crate::addresses::reported_nodes;
+
+/// The other running nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunningPeers {
+    /// Each node's address.
+    pub nodes: BTreeMap<NodeId, String>,
+    /// The nodes that already belong to a cluster.
+    pub members: BTreeSet<NodeId>,
+}
+
+/// Returns the nodes that respond at these addresses, and the nodes that they report. Waits at most `timeout`, and not at all
+/// for refused connections.
+pub async fn probe_peers(
+    transport: &Arc<Transport>,
+    addresses: &[String],
+    own: &Hello,
+    timeout: Duration,
+) -> RunningPeers {
+    let requests: Vec<_> = addresses
+        .iter()
+        .map(|address| {
+            let (transport, address) = (Arc::clone(transport), address.clone());
+            tokio::spawn(async move {
+                let hello = transport.hello(&address, timeout).await.ok()?;
+                Some((address, hello))
+            })
+        })
+        .collect();
+    let mut peers = RunningPeers::default();
+    for request in requests {
+        if let Some((address, hello)) = request.await.ok().flatten() {
+            peers.add(address, hello);
+        }
+    }
+    peers.nodes.remove(&own.node_id);
+    peers.members.remove(&own.node_id);
+    peers
+}
+
+impl RunningPeers {
+    fn add(&mut self, address: String, hello: Hello) {
+        let reported = reported_nodes(&hello.extra);
+        if hello.initialised {
+            self.members.insert(hello.node_id);
+            self.members.extend(reported.iter().map(|(id, _)| *id));
+        }
+        self.nodes.extend(reported);
+        let has_own_address = !hello.anywhere && !hello.address.is_empty();
+        let address = if has_own_address { hello.address } else { address };
+        self.nodes.insert(hello.node_id, address);
+    }
+}

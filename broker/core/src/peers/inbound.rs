@@ -1,0 +1,246 @@
+//! Incoming traffic from a peer: its interest, and messages for this node's subscriptions.
+
+use std::sync::Arc;
+
+use super::link::Peer;
+use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun};
+use crate::account::Account;
+use crate::inject::pick_worker;
+use crate::interest::destinations::{Destinations, WORKERS};
+use crate::interest::{Interest, InterestChange, QueueInterest};
+use crate::message::{Address, Batch, Origin, Run};
+use crate::subject;
+use crate::tap::{self, Source, Tap};
+
+/// Collects the messages received from a peer in one read. [`InboundBatch::finish`] sends their runs to the workers, after the
+/// interest changes among them have been applied.
+pub struct InboundBatch<'p> {
+    peer: &'p Peer,
+    /// The account of the last message, since most consecutive ones share it.
+    account: Option<Arc<Account>>,
+    pending_interest: Vec<PendingInterest>,
+    batch: Batch,
+    destinations: Destinations,
+}
+
+/// An interest change that is not applied yet. It belongs to the batch's current account.
+struct PendingInterest {
+    filter: Box<[u8]>,
+    queue: Option<Box<[u8]>>,
+    count: u32,
+}
+
+impl<'p> InboundBatch<'p> {
+    pub(super) fn new(peer: &'p Peer) -> Self {
+        Self {
+            peer,
+            account: None,
+            pending_interest: Vec::new(),
+            batch: Batch::default(),
+            destinations: 0,
+        }
+    }
+
+    /// Processes one message. A run's bodies are copied unless they are in a shared buffer.
+    pub fn push(&mut self, message: &PeerMessage<'_>) {
+        match message {
+            PeerMessage::Interest(interest) => self.on_interest(interest),
+            PeerMessage::Run(run) => self.on_run(run),
+            PeerMessage::Forward {
+                channel,
+                account,
+                origin,
+                run,
+            } => self.on_forwarded(*channel, account, *origin, run),
+            PeerMessage::NoResponders {
+                origin,
+                subject,
+                reply,
+            } => self.on_no_responders(*origin, subject, reply),
+        }
+    }
+
+    /// Sends the runs to the workers. `receipt` is dropped when all of them have processed theirs.
+    pub fn finish(mut self, receipt: impl Send + Sync + 'static) {
+        self.apply_interest();
+        if self.destinations != 0 {
+            let mut batch = std::mem::take(&mut self.batch);
+            batch.receipt = Some(Box::new(receipt));
+            self.peer.node.send_batch(batch, self.destinations);
+        }
+    }
+
+    fn on_interest(&mut self, interest: &PeerInterest<'_>) {
+        if !subject::is_insertable(interest.filter) {
+            return;
+        }
+        self.account(interest.account);
+        self.pending_interest.push(PendingInterest {
+            filter: Box::from(interest.filter),
+            queue: interest.queue.map(Box::from),
+            count: interest.count,
+        });
+    }
+
+    /// Applies the pending interest changes.
+    fn apply_interest(&mut self) {
+        let Some(account) = self
+            .account
+            .as_ref()
+            .filter(|_| !self.pending_interest.is_empty())
+        else {
+            return;
+        };
+        let changes: Vec<_> = self
+            .pending_interest
+            .iter()
+            .map(|interest| InterestChange {
+                filter: &interest.filter,
+                queue: interest.queue.as_deref(),
+                count: interest.count,
+            })
+            .collect();
+        let delta = account.interest.set_peer(self.peer.destination, &changes);
+        self.peer.slot().count_interest(delta);
+        self.pending_interest.clear();
+    }
+
+    /// Switches to the named account, creating it if it is unknown here, since its users may connect later.
+    fn account(&mut self, name: &str) -> Arc<Account> {
+        if let Some(account) = self.account.as_ref().filter(|account| account.name == name) {
+            return Arc::clone(account);
+        }
+        self.apply_interest();
+        let account = self.peer.node.accounts.get_or_create(name);
+        self.account = Some(Arc::clone(&account));
+        account
+    }
+
+    fn on_run(&mut self, message: &PeerRun<'_>) {
+        let run = &message.run;
+        let account = self.account(message.account);
+        self.count_in(run);
+        let origin = message.origin.map(|origin| self.origin(origin));
+        let recipients = Recipients::new(&account, message);
+        let destinations = recipients.destinations();
+        let tapped = !recipients.taps.is_empty();
+        if tapped {
+            // Apply pending interest first, because a tap may respond at once.
+            self.apply_interest();
+            let source = self.source(&account, message.origin);
+            tap::deliver(&recipients.taps, source, run);
+        }
+        let sole = message.sole && !tapped;
+        if destinations == 0 {
+            if let Some(origin) = origin.filter(|_| sole) {
+                self.peer.node.report_undelivered(origin, run);
+            }
+            return;
+        }
+        let address = Address {
+            account: account.id,
+            destinations,
+            queue: message.queue,
+            redirected: false,
+            sole: sole && destinations.is_power_of_two(),
+            origin,
+            from_peer: true,
+            tapped: false,
+            route: message.route,
+        };
+        self.destinations |= destinations;
+        self.batch.push(address, run);
+    }
+
+    fn on_forwarded(&mut self, channel: u8, account: &str, origin: Option<PeerOrigin>, run: &Run<'_>) {
+        let account = self.account(account);
+        self.apply_interest();
+        self.count_in(run);
+        if let Some(receiver) = self.peer.node.peers.forward_receiver.get() {
+            receiver.take(self.source(&account, origin), channel, run);
+        }
+    }
+
+    fn on_no_responders(&self, origin: PeerOrigin, subject: &[u8], reply: &[u8]) {
+        let worker = origin.worker as usize;
+        if worker < self.peer.node.worker_count() {
+            let origin = Origin {
+                peer: None,
+                worker,
+                conn: origin.conn,
+            };
+            self.peer.node.send_no_responders(origin, subject, reply);
+        }
+    }
+
+    fn count_in(&self, run: &Run<'_>) {
+        self.peer
+            .slot()
+            .count_in(run.entries.len() as u64, run.body_bytes());
+    }
+
+    /// Identifies the peer's connection, for "no responders" notices.
+    fn origin(&self, origin: PeerOrigin) -> Origin {
+        Origin {
+            peer: Some(self.peer.destination),
+            worker: origin.worker as usize,
+            conn: origin.conn,
+        }
+    }
+
+    fn source(&self, account: &Account, origin: Option<PeerOrigin>) -> Source {
+        Source {
+            account: account.id,
+            node: self.peer.id(),
+            worker: origin.map_or(0, |origin| origin.worker as usize),
+            conn: origin.map_or(0, |origin| origin.conn),
+        }
+    }
+}
+
+/// The local recipients of a run from a peer.
+#[derive(Default)]
+struct Recipients {
+    plain: Destinations,
+    /// The target queue group, merged across all matching filters.
+    queue: Option<QueueInterest>,
+    taps: Vec<Arc<dyn Tap>>,
+}
+
+impl Recipients {
+    fn new(account: &Account, message: &PeerRun<'_>) -> Self {
+        let mut recipients = Self::default();
+        let subject = message.route.unwrap_or(message.run.subject);
+        if subject::tokens(subject).any(<[u8]>::is_empty) {
+            return recipients;
+        }
+        account.interest.visit(subject, |interest| match message.queue {
+            Some(name) => recipients.add_members(interest, name),
+            None => {
+                recipients.plain |= interest.plain & WORKERS;
+                if message.tapped {
+                    tap::add_once(&mut recipients.taps, &interest.taps);
+                }
+            }
+        });
+        recipients.taps.retain(|tap| tap.is_shared());
+        recipients
+    }
+
+    fn add_members(&mut self, interest: &Interest, name: &[u8]) {
+        for queue in interest.queues.iter().filter(|queue| *queue.name == *name) {
+            match &mut self.queue {
+                Some(recipients) => recipients.members.extend_from_slice(&queue.members),
+                None => self.queue = Some(queue.clone()),
+            }
+        }
+    }
+
+    /// Returns the workers with plain subscriptions, or one worker with a member of the queue group.
+    fn destinations(&self) -> Destinations {
+        match &self.queue {
+            Some(queue) => pick_worker(queue).map_or(0, |worker| 1 << worker),
+            None => self.plain,
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Registry of connections that run as standalone tasks, which the workers do not track.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use mainstem_core::account::AccountId;
+use mainstem_core::auth::Principal;
+use mainstem_core::{Node, Traffic};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+
+use super::{Client, ClientProfile, Totals, Visitor, truncate_name};
+
+/// Lock order: the registry, then an entry.
+#[derive(Default)]
+pub struct Registry(Mutex<Connections>);
+
+#[derive(Default)]
+struct Connections {
+    open: HashMap<u64, Arc<Entry>>,
+    closed_traffic: HashMap<AccountId, Traffic>,
+}
+
+struct Entry {
+    peer: SocketAddr,
+    is_tls: bool,
+    since: SystemTime,
+    kicked: Notify,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    principal: Option<Principal>,
+    name: String,
+    traffic: Traffic,
+}
+
+/// Keeps a connection registered until dropped.
+pub struct Registration {
+    registry: Arc<Registry>,
+    id: u64,
+    entry: Arc<Entry>,
+}
+
+impl Registry {
+    pub fn register(self: &Arc<Self>, node: &Node, peer: SocketAddr, is_tls: bool) -> Registration {
+        let id = node.next_conn_id();
+        let entry = Arc::new(Entry {
+            peer,
+            is_tls,
+            since: SystemTime::now(),
+            kicked: Notify::new(),
+            state: Mutex::default(),
+        });
+        self.0.lock().open.insert(id, Arc::clone(&entry));
+        Registration {
+            registry: Arc::clone(self),
+            id,
+            entry,
+        }
+    }
+
+    /// Totals of one account, or of all accounts if `None`.
+    pub fn totals(&self, account: Option<AccountId>) -> Totals {
+        let is_wanted = |id: AccountId| account.is_none_or(|wanted| wanted == id);
+        let (connections, mut sum) = (self.0.lock(), Totals::default());
+        connections
+            .closed_traffic
+            .iter()
+            .filter(|(id, _)| is_wanted(**id))
+            .for_each(|(_, closed)| sum.traffic.add(closed));
+        for entry in connections.open.values() {
+            let state = entry.state.lock();
+            if state
+                .principal
+                .as_ref()
+                .is_some_and(|principal| is_wanted(principal.account().id))
+            {
+                sum.connections += 1;
+                sum.traffic.add(&state.traffic);
+            }
+        }
+        sum
+    }
+
+    pub(super) fn visit(&self, ids: Option<&[u64]>, visit: Visitor<'_>) {
+        let visit_entry = |(&id, entry): (&u64, &Arc<Entry>)| {
+            let state = entry.state.lock();
+            if let Some(principal) = &state.principal {
+                visit(&Client {
+                    id,
+                    principal,
+                    profile: ClientProfile {
+                        name: &state.name,
+                        ..ClientProfile::default()
+                    },
+                    peer: entry.peer,
+                    is_tls: entry.is_tls,
+                    is_websocket: false,
+                    since: entry.since,
+                    pending_bytes: 0,
+                    traffic: state.traffic,
+                    subscriptions: &|_| Vec::new(),
+                    channels: &Vec::new,
+                });
+            }
+        };
+        let connections = self.0.lock();
+        match ids {
+            Some(ids) => ids
+                .iter()
+                .filter_map(|id| connections.open.get_key_value(id))
+                .for_each(visit_entry),
+            None => connections.open.iter().for_each(visit_entry),
+        }
+    }
+
+    pub(super) fn kick(&self, id: u64) {
+        if let Some(entry) = self.0.lock().open.get(&id) {
+            entry.kicked.notify_one();
+        }
+    }
+}
+
+impl Registration {
+    /// Sets the connection's user, which makes it visible in listings. Traffic under a previous user stays with that user's
+    /// account.
+    pub fn identify(&self, principal: &Principal, name: &str) {
+        let mut connections = self.registry.0.lock();
+        let mut state = self.retire(&mut connections);
+        (state.principal, state.name) = (Some(principal.clone()), truncate_name(name).to_owned());
+    }
+
+    pub fn count(&self, add: impl FnOnce(&mut Traffic)) {
+        add(&mut self.entry.state.lock().traffic);
+    }
+
+    /// Completes when an operator disconnects the client. Cancel safe.
+    pub async fn kicked(&self) {
+        self.entry.kicked.notified().await;
+    }
+
+    fn retire(&self, connections: &mut Connections) -> MutexGuard<'_, State> {
+        let mut state = self.entry.state.lock();
+        if let Some(principal) = state.principal.take() {
+            connections
+                .closed_traffic
+                .entry(principal.account().id)
+                .or_default()
+                .add(&std::mem::take(&mut state.traffic));
+        }
+        state
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let mut connections = self.registry.0.lock();
+        drop(self.retire(&mut connections));
+        connections.open.remove(&self.id);
+    }
+}

@@ -1,0 +1,67 @@
+//! A queue's lifetime and exclusive owner, stored in the metadata of its stream.
+
+use mainstem_streams::config::{Metadata, Storage};
+
+const TRANSIENT: &str = "mainstem.queue.transient";
+const AUTO_DELETE: &str = "mainstem.queue.auto_delete";
+const OWNER: &str = "mainstem.queue.owner";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Lifetime {
+    /// The messages are lost when all of the queue's replicas restart.
+    pub is_transient: bool,
+    /// The queue is deleted when its last consumer leaves.
+    pub is_auto_delete: bool,
+    /// The connection of an exclusive queue. Only it may read or change the queue, which is deleted when it closes.
+    pub owner: Option<Box<str>>,
+}
+
+/// The subject that an exclusive queue's connection subscribes to, so that all nodes can see that it is alive. Nothing is
+/// published to it.
+pub fn owner_subject(owner: &str) -> String {
+    format!("$AMQP.owner.{owner}")
+}
+
+impl Lifetime {
+    pub(crate) fn add_to(&self, metadata: &mut Metadata) {
+        let flags = [(TRANSIENT, self.is_transient), (AUTO_DELETE, self.is_auto_delete)];
+        let set = flags.into_iter().filter(|(_, is_set)| *is_set);
+        metadata.extend(set.map(|(key, _)| (key.into(), "true".into())));
+        metadata.extend(self.owner.iter().map(|owner| (OWNER.into(), owner.clone())));
+    }
+
+    pub fn from_metadata(metadata: &Metadata) -> Self {
+        Self {
+            is_transient: metadata.contains_key(TRANSIENT),
+            is_auto_delete: metadata.contains_key(AUTO_DELETE),
+            owner: metadata.get(OWNER).cloned(),
+        }
+    }
+
+    /// Transient and exclusive queues do not survive a restart, so their messages are kept in memory.
+    pub(crate) fn storage(&self) -> Storage {
+        match self.is_transient || self.owner.is_some() {
+            true => Storage::Memory,
+            false => Storage::File,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lifetime_round_trips_through_metadata() {
+        let lifetime = Lifetime {
+            is_auto_delete: true,
+            owner: Some("1.2".into()),
+            ..Lifetime::default()
+        };
+        for lifetime in [lifetime, Lifetime::default()] {
+            let mut metadata = Metadata::from([("x-queue-type".into(), "classic".into())]);
+            lifetime.add_to(&mut metadata);
+            assert_eq!(Lifetime::from_metadata(&metadata), lifetime);
+        }
+    }
+}

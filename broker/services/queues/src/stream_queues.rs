@@ -1,0 +1,336 @@
+//! Stream queues (`x-queue-type: stream`): consumed messages are kept, and each reader starts at an offset of its choice.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use mainstem_core::{Injection, Node};
+use mainstem_streams::config::Metadata;
+use mainstem_streams::error::Error;
+use mainstem_streams::{GetMessage, StoredMessage, StreamRef, Streams, Tail};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::AbortHandle;
+
+use crate::delivery::{DeliveryId, InboxNotice};
+use crate::queues::Queues;
+
+/// The metadata key that marks a stream queue.
+const STREAM_QUEUE_KEY: &str = "mainstem.queue.log";
+
+/// Retry delay while the stream is unavailable.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Attempts to find the local replica of a newly created stream queue.
+const MAX_REPLICA_CHECKS: usize = 20;
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// After delivering this many bytes, a reader waits for its client to catch up.
+const BURST_BYTES: usize = 1 << 20;
+
+/// Selects the messages of a stream queue by their `x-stream-filter-value`.
+#[derive(Clone, Debug, Default)]
+pub struct StreamFilter {
+    /// If empty, all messages match.
+    pub values: Vec<Box<str>>,
+    /// Messages without the header match too.
+    pub match_unfiltered: bool,
+}
+
+impl StreamFilter {
+    pub const VALUES: &str = "x-stream-filter";
+    pub const MATCH_UNFILTERED: &str = "x-stream-match-unfiltered";
+
+    fn matches(&self, block: &[u8]) -> bool {
+        if self.values.is_empty() {
+            return true;
+        }
+        let headers = mainstem_message::stomp::decode(block, b"");
+        let found = headers.iter().find(|(name, _)| name == "x-stream-filter-value");
+        found.map_or(self.match_unfiltered, |(_, value)| {
+            self.values.iter().any(|wanted| **wanted == **value)
+        })
+    }
+}
+
+/// A reader's start position.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Offset {
+    First,
+    Last,
+    /// The next message published.
+    #[default]
+    Next,
+    /// A zero-based offset.
+    At(u64),
+    /// The first message stored at or after this time, in nanoseconds since the Unix epoch.
+    Since(u64),
+}
+
+impl Offset {
+    /// Parses `first`, `last`, `next`, an age such as `7D`, or STOMP's `offset=5` and `timestamp=1700000000`.
+    pub fn parse(text: &str) -> Option<Self> {
+        match text {
+            "first" => return Some(Self::First),
+            "last" => return Some(Self::Last),
+            "next" => return Some(Self::Next),
+            _ => {}
+        }
+        if let Some(offset) = text.strip_prefix("offset=") {
+            return offset.parse().ok().map(Self::At);
+        }
+        if let Some(seconds) = text.strip_prefix("timestamp=") {
+            return seconds.parse().ok().map(Self::since_seconds);
+        }
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now_ns = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+        Some(Self::Since(now_ns.saturating_sub(interval_ns(text)?)))
+    }
+
+    pub fn since_seconds(seconds: u64) -> Self {
+        Self::Since(seconds.saturating_mul(SECOND_NS))
+    }
+}
+
+/// Whether the metadata marks a stream queue. Queues created by earlier versions are ordinary queues, even if declared with that
+/// type.
+pub fn is_stream_queue(metadata: &Metadata) -> bool {
+    metadata.contains_key(STREAM_QUEUE_KEY)
+}
+
+pub(crate) fn mark(metadata: &mut Metadata) {
+    metadata.insert(STREAM_QUEUE_KEY.into(), "true".into());
+}
+
+/// A number with `Y`, `M`, `D`, `h`, `m` or `s`: years, months of 30 days, days, hours, minutes, seconds.
+pub(crate) fn interval_ns(text: &str) -> Option<u64> {
+    const DAY: u64 = 24 * 3600;
+    let (unit, number) = (text.chars().last()?, text.get(..text.len().checked_sub(1)?)?);
+    let seconds = match unit {
+        'Y' => 365 * DAY,
+        'M' => 30 * DAY,
+        'D' => DAY,
+        'h' => 3600,
+        'm' => 60,
+        's' => 1,
+        _ => return None,
+    };
+    let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
+    let number = number.parse::<u64>().ok().filter(|_| is_number)?;
+    number.checked_mul(seconds)?.checked_mul(SECOND_NS)
+}
+
+/// A reader's position and credit in a stream queue. Dropping it stops delivery.
+pub struct StreamCursor {
+    credit: Arc<Semaphore>,
+    caught_up: Arc<Notify>,
+    task: AbortHandle,
+}
+
+impl Drop for StreamCursor {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl StreamCursor {
+    /// Starts the delivery task. Nothing is delivered until credit is granted.
+    pub fn start(
+        runtime: &Handle,
+        (streams, node): (&Arc<Streams>, &Arc<Node>),
+        (stream, inbox): (StreamRef, Bytes),
+        offset: Offset,
+        filter: StreamFilter,
+    ) -> Self {
+        // Resolved now: the client may publish as soon as its subscription is confirmed.
+        let end = streams
+            .tail(stream.account(), stream.name(), 1)
+            .map(|tail| tail.last_seq());
+        let offset = match (offset, end) {
+            (Offset::Next, Ok(end)) => Offset::At(end),
+            (Offset::Last, Ok(end)) => Offset::At(end.saturating_sub(1)),
+            (Offset::At(at), Ok(end)) => Offset::At(at.min(end)),
+            _ => offset,
+        };
+        let caught_up = Arc::new(Notify::new());
+        let credit = Arc::new(Semaphore::new(0));
+        let cursor_task = CursorTask {
+            streams: Arc::downgrade(streams),
+            node: Arc::clone(node),
+            stream,
+            inbox,
+            credit: Arc::clone(&credit),
+            caught_up: Arc::clone(&caught_up),
+            filter,
+        };
+        let task = runtime.spawn(cursor_task.run(offset)).abort_handle();
+        Self {
+            credit,
+            caught_up,
+            task,
+        }
+    }
+
+    /// Signals that the client has caught up.
+    #[inline]
+    pub fn resume(&self) {
+        self.caught_up.notify_one();
+    }
+
+    /// Allows `count` more deliveries.
+    pub fn grant_credit(&self, count: u32) {
+        self.credit.add_permits(count as usize);
+    }
+}
+
+impl Queues {
+    /// Whether this node has a replica of the stream queue. Also brings it up to date, which a new reader relies on.
+    pub async fn is_readable_here(&self, queue: &StreamRef) -> bool {
+        for _ in 0..MAX_REPLICA_CHECKS {
+            let streams = self.streams().ok();
+            if let Some(streams) =
+                streams.filter(|streams| streams.has_replica(queue.account(), queue.name()))
+                && streams.catch_up(queue.account(), queue.name()).await.is_ok()
+            {
+                return true;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        false
+    }
+}
+
+struct CursorTask {
+    streams: Weak<Streams>,
+    node: Arc<Node>,
+    stream: StreamRef,
+    inbox: Bytes,
+    credit: Arc<Semaphore>,
+    caught_up: Arc<Notify>,
+    filter: StreamFilter,
+}
+
+impl CursorTask {
+    async fn run(self, offset: Offset) {
+        let mut next_seq = None;
+        while let Some(streams) = self.streams.upgrade() {
+            let mut begun = self.tail(&streams, offset, next_seq).await;
+            drop(streams);
+            let ended = match &mut begun {
+                Ok(tail) => {
+                    let ended = self.follow(tail).await;
+                    next_seq = Some(tail.position());
+                    ended
+                }
+                Err(error) => error.clone(),
+            };
+            if ended == Error::StreamNotFound {
+                return self.send_to_inbox(InboxNotice::NoConsumer, b"", b"");
+            }
+            // The stream is moving, or this node has only just joined.
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn tail(&self, streams: &Streams, offset: Offset, next_seq: Option<u64>) -> Result<Tail, Error> {
+        let (account, name) = (self.stream.account(), self.stream.name());
+        if streams.look_up(account, name).await?.id() != self.stream.id() {
+            return Err(Error::StreamNotFound);
+        }
+        if let Some(next_seq) = next_seq {
+            return streams.tail(account, name, next_seq);
+        }
+        streams.catch_up(account, name).await?;
+        let last_seq = streams.tail(account, name, 1)?.last_seq();
+        let seq = match offset {
+            Offset::First => 1,
+            Offset::Last => last_seq,
+            Offset::Next => last_seq + 1,
+            Offset::At(offset) => offset.saturating_add(1),
+            Offset::Since(start_ns) => {
+                let since = GetMessage::Since {
+                    subject: None,
+                    start_ns,
+                };
+                match streams.get_message_local(account, name, &since).await {
+                    Ok(message) => message.seq,
+                    Err(Error::NoMessageFound) => last_seq + 1,
+                    Err(error) => return Err(error),
+                }
+            }
+        };
+        streams.tail(account, name, seq)
+    }
+
+    /// Delivers messages until an error occurs, and returns that error.
+    async fn follow(&self, tail: &mut Tail) -> Error {
+        let mut burst_bytes = 0;
+        loop {
+            // The semaphore is never closed while this task runs.
+            let Ok(permit) = self.credit.acquire().await else {
+                return Error::NotAvailable;
+            };
+            let messages = tail.next(1 + self.credit.available_permits()).await;
+            match messages {
+                Ok(mut messages) => {
+                    messages.retain(|message| self.filter.matches(&message.headers));
+                    if messages.is_empty() {
+                        continue;
+                    }
+                    permit.forget();
+                    self.credit.forget_permits(messages.len().saturating_sub(1));
+                    let last_seq = tail.last_seq();
+                    self.deliver(&messages, last_seq, &mut burst_bytes).await;
+                }
+                Err(Error::TooManyRequests) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(error) => return error,
+            }
+        }
+    }
+
+    async fn deliver(&self, messages: &[StoredMessage], last_seq: u64, burst_bytes: &mut usize) {
+        for message in messages {
+            let notice = InboxNotice::Message {
+                delivery_id: DeliveryId {
+                    seq: message.seq,
+                    delivered: 1,
+                    ..DeliveryId::default()
+                },
+                timestamp_ns: message.timestamp_ns,
+                remaining: last_seq.saturating_sub(message.seq),
+            };
+            let headers = mainstem_message::with_offset(&message.headers, message.seq - 1);
+            self.send_to_inbox(notice, &headers, &message.payload);
+            *burst_bytes += headers.len() + message.payload.len();
+            if *burst_bytes >= BURST_BYTES {
+                *burst_bytes = 0;
+                self.caught_up.notified().await;
+            }
+        }
+    }
+
+    fn send_to_inbox(&self, notice: InboxNotice, headers: &[u8], payload: &[u8]) {
+        let account = self.node.accounts.get_or_create(self.stream.account());
+        let mut injection = Injection::new(&account);
+        let mut reply = Vec::new();
+        notice.encode(&mut reply);
+        injection.push(&self.inbox, &self.inbox, &reply, headers, payload);
+        self.node.inject(injection);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offsets_are_read_as_rabbitmq_does() {
+        assert_eq!(Offset::parse("first"), Some(Offset::First));
+        assert_eq!(Offset::parse("offset=5"), Some(Offset::At(5)));
+        assert_eq!(Offset::parse("timestamp=2"), Some(Offset::Since(2 * SECOND_NS)));
+        assert!(matches!(Offset::parse("7D"), Some(Offset::Since(_))));
+        for wrong in ["", "7", "D", "-1D", "+1D", "1d", "é", "offset=x", "99999999999Y"] {
+            assert_eq!(Offset::parse(wrong), None, "{wrong}");
+        }
+        assert_eq!(interval_ns("2h"), Some(7_200 * SECOND_NS));
+    }
+}

@@ -1,0 +1,206 @@
+//! Queries that the consumer engine answers: consumer info and lists, and queue purges.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use tokio::sync::oneshot;
+
+use super::streams::page;
+use crate::Streams;
+use crate::command::{ConsumerId, StreamId};
+use crate::delivery::{ConsumerEngine, ConsumerKey};
+use crate::error::Error;
+use crate::replica_manager::replica::Replica;
+use crate::types::{ConsumerInfo, Page};
+
+/// Maximum messages purged per entry, since the group does nothing else meanwhile.
+const PURGE_BATCH_SIZE: u64 = 2_048;
+
+impl Streams {
+    /// Returns a consumer's state. It counts only committed acknowledgements, so no later response from any leader reports less
+    /// progress.
+    #[crate::boxed]
+    pub async fn consumer_info(
+        &self,
+        account: &str,
+        stream: &str,
+        name: &str,
+    ) -> Result<ConsumerInfo, Error> {
+        let (record, replica) = self.locate_arrived(account, stream).await?;
+        let (id, _) = self
+            .find_consumer(&replica, record.id, name)
+            .ok_or(Error::ConsumerNotFound)?;
+        let (key, term) = ((record.id, id), replica.route.term());
+        let info = query_deferred(&replica, move |engine| engine.describe(key)).await?;
+        self.confirm_leadership(&replica, term).await?;
+        self.with_cluster_info(&replica, info)
+    }
+
+    /// Removes the first `count` ready messages of a queue. Delivered but unacknowledged messages stay.
+    pub async fn purge_ready(
+        &self,
+        account: &str,
+        stream: &str,
+        name: &str,
+        count: u64,
+    ) -> Result<(), Error> {
+        let (record, replica) = self.locate_arrived(account, stream).await?;
+        let (id, _) = self
+            .find_consumer(&replica, record.id, name)
+            .ok_or(Error::ConsumerNotFound)?;
+        let (key, mut left) = ((record.id, id), count);
+        while left > 0 {
+            let batch = left.min(PURGE_BATCH_SIZE);
+            query_deferred(&replica, move |engine| engine.purge_ready(key, batch)).await?;
+            left -= batch;
+        }
+        Ok(())
+    }
+
+    /// Returns a page of a stream's consumer names, sorted.
+    pub fn consumer_names(
+        &self,
+        account: &str,
+        stream: &str,
+        offset: usize,
+        limit: usize,
+    ) -> Result<Page<Arc<str>>, Error> {
+        let (record, replica) = self.locate_complete(account, stream)?;
+        Ok(page(
+            consumers_of(&replica, record.id),
+            offset,
+            limit,
+            |(name, _)| name,
+        ))
+    }
+
+    /// Returns a page of [consumer infos](Self::consumer_info), sorted by name.
+    pub async fn consumer_list(
+        &self,
+        account: &str,
+        stream: &str,
+        offset: usize,
+        limit: usize,
+    ) -> Result<Page<ConsumerInfo>, Error> {
+        let (record, replica) = self.locate_arrived(account, stream).await?;
+        let (keys, term) = (keys_of(&replica, record.id, offset, limit), replica.route.term());
+        let replies = query_each(&replica, &keys, ConsumerEngine::describe).await?;
+        let items = try_join_all(replies.into_iter().map(await_reply)).await?;
+        if !items.is_empty() {
+            self.confirm_leadership(&replica, term).await?;
+        }
+        Ok(self.page_with_cluster_info(&replica, &keys, items.into_iter().flatten().collect()))
+    }
+
+    /// Like [`consumer_list`](Self::consumer_list), but from local state without confirming leadership. For monitoring.
+    pub async fn local_consumer_list(
+        &self,
+        account: &str,
+        stream: &str,
+        offset: usize,
+        limit: usize,
+    ) -> Result<Page<ConsumerInfo>, Error> {
+        let (record, replica) = self.locate(account, stream)?;
+        let keys = keys_of(&replica, record.id, offset, limit);
+        let items = query_each(&replica, &keys, ConsumerEngine::info).await?;
+        Ok(self.page_with_cluster_info(&replica, &keys, items.into_iter().flatten().collect()))
+    }
+
+    fn page_with_cluster_info(
+        &self,
+        replica: &Replica,
+        keys: &Page<ConsumerKey>,
+        items: Vec<ConsumerInfo>,
+    ) -> Page<ConsumerInfo> {
+        let cluster = self.cluster_info(replica.number());
+        let add_cluster = |info| ConsumerInfo {
+            cluster: cluster.clone(),
+            ..info
+        };
+        Page {
+            items: items.into_iter().map(add_cluster).collect(),
+            total: keys.total,
+            offset: keys.offset,
+        }
+    }
+
+    /// Confirms with a quorum that this node is still the leader in `term`.
+    async fn confirm_leadership(&self, replica: &Replica, term: u64) -> Result<(), Error> {
+        self.replica_barrier(replica).await?;
+        match self.peers.is_none() || (replica.is_leader() && replica.route.term() == term) {
+            true => Ok(()),
+            false => Err(Error::NotAvailable),
+        }
+    }
+
+    /// Adds the group's cluster info to a consumer's info.
+    pub(super) fn with_cluster_info(
+        &self,
+        replica: &Replica,
+        info: Option<ConsumerInfo>,
+    ) -> Result<ConsumerInfo, Error> {
+        let info = info.ok_or(Error::ConsumerNotFound)?;
+        let cluster = self.cluster_info(replica.number());
+        Ok(ConsumerInfo { cluster, ..info })
+    }
+}
+
+/// Runs `query` on the engine's task and returns its result.
+pub(crate) async fn query_engine<R: Send + 'static>(
+    replica: &Replica,
+    query: impl FnOnce(&mut ConsumerEngine) -> R + Send + 'static,
+) -> Result<R, Error> {
+    let (reply_tx, reply) = oneshot::channel();
+    replica.inbox.run(move |engine| {
+        // The caller may have stopped waiting.
+        let _ = reply_tx.send(query(engine));
+    });
+    await_reply(reply).await
+}
+
+/// Runs `query` on the engine's task for each consumer of a page.
+async fn query_each<R: Send + 'static>(
+    replica: &Replica,
+    keys: &Page<ConsumerKey>,
+    query: impl Fn(&mut ConsumerEngine, ConsumerKey) -> R + Send + 'static,
+) -> Result<Vec<R>, Error> {
+    if keys.items.is_empty() {
+        return Ok(Vec::new());
+    }
+    let keys = keys.items.clone();
+    query_engine(replica, move |engine| {
+        keys.into_iter().map(|key| query(engine, key)).collect()
+    })
+    .await
+}
+
+/// Runs a query that the engine answers asynchronously, and waits for the result.
+pub(super) async fn query_deferred<R: Send + 'static>(
+    replica: &Replica,
+    query: impl FnOnce(&mut ConsumerEngine) -> oneshot::Receiver<R> + Send + 'static,
+) -> Result<R, Error> {
+    await_reply(query_engine(replica, query).await?).await
+}
+
+/// Waits for the engine's reply. Fails if the engine stops first, as on a loss of leadership.
+async fn await_reply<R>(reply: oneshot::Receiver<R>) -> Result<R, Error> {
+    reply.await.map_err(|_| Error::NotAvailable)
+}
+
+pub(crate) fn consumers_of(replica: &Replica, stream: StreamId) -> Vec<(Arc<str>, ConsumerId)> {
+    let mut all: Vec<(Arc<str>, ConsumerId)> = replica.machine.with(|view| {
+        let stream = view.stream(stream);
+        let consumers = stream.into_iter().flat_map(|stream| stream.consumers());
+        consumers
+            .map(|consumer| (Arc::clone(&consumer.name), consumer.id))
+            .collect()
+    });
+    all.sort();
+    all
+}
+
+fn keys_of(replica: &Replica, stream: StreamId, offset: usize, limit: usize) -> Page<ConsumerKey> {
+    page(consumers_of(replica, stream), offset, limit, |(_, id)| {
+        (stream, id)
+    })
+}

@@ -1,0 +1,124 @@
+//! Writes by frontends of their own state to streams: each is awaited, and can be tied to a leadership term.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::Streams;
+use crate::command::{Outcome, Publish, Storable};
+use crate::error::Error;
+use crate::events::Stored;
+use crate::handle::StreamRef;
+use crate::proposer::ProposalQueue;
+
+/// Identifies one period of leadership of a stream's group. No two periods are equal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Leadership {
+    pub group: u32,
+    /// The Raft term, which is never 0 and rises with each leader of the group.
+    pub term: u64,
+}
+
+/// An ordered sequence of writes to one stream. Once one is refused, all later ones are too.
+#[derive(Clone, Debug)]
+pub struct WriteChain {
+    leadership: Leadership,
+    is_broken: Arc<AtomicBool>,
+}
+
+impl WriteChain {
+    /// Starts a chain whose writes are accepted only during this leadership.
+    pub fn during(leadership: Leadership) -> Self {
+        Self {
+            leadership,
+            is_broken: Arc::default(),
+        }
+    }
+
+    /// Whether both are handles to the same chain, and not merely to the same stream.
+    pub fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.is_broken, &other.is_broken)
+    }
+}
+
+impl Streams {
+    /// Starts a write chain. Returns `None` unless this node leads the stream.
+    pub fn start_chain(&self, stream: &StreamRef) -> Option<WriteChain> {
+        self.leadership_of(stream).map(WriteChain::during)
+    }
+
+    /// Whether no write of the chain has been refused, and this node still leads the stream in the same term.
+    pub fn is_chain_valid(&self, chain: &WriteChain, stream: &StreamRef) -> bool {
+        !chain.is_broken.load(Ordering::Relaxed) && self.leadership_of(stream) == Some(chain.leadership)
+    }
+
+    /// Submits the next message of a chain. The returned future yields its outcome.
+    ///
+    /// # Errors
+    /// As [`store`](Streams::store). Also [`Error::NotAvailable`] if an earlier write of the chain was refused.
+    pub fn store_next(
+        &self,
+        chain: &WriteChain,
+        stream: &StreamRef,
+        message: &dyn Storable,
+    ) -> impl Future<Output = Result<Stored, Error>> + Send + 'static + use<> {
+        let mut command = Vec::new();
+        stream.encode(message, &mut command);
+        let submitted = match stream.limit_error(command.len()) {
+            Some(error) => Err(error),
+            None => Ok(stream.with_proposals(|proposals| {
+                proposals.submit_next(command, chain.leadership.term, &chain.is_broken)
+            })),
+        };
+        if submitted.is_err() {
+            chain.is_broken.store(true, Ordering::Relaxed);
+        }
+        async move { stored(ProposalQueue::outcome(submitted?).await?) }
+    }
+
+    /// Stores a message from any node, and waits for the outcome. Client publishes use a [`PublishBatch`](crate::PublishBatch)
+    /// instead, which is not awaited per message.
+    ///
+    /// # Errors
+    /// The message was not stored, except that with [`Error::OutcomeUnknown`] it may have been.
+    pub async fn store(&self, stream: &StreamRef, message: &Publish<'_>) -> Result<Stored, Error> {
+        let mut command = Vec::new();
+        stream.encode(message, &mut command);
+        if let Some(error) = stream.limit_error(command.len()) {
+            return Err(error);
+        }
+        let end = command.len() as u32;
+        let outcome = self.submit(stream.id(), |proposals| {
+            proposals.submit_stored(command.clone(), vec![end])
+        });
+        stored(outcome.await?)
+    }
+
+    /// Returns the current leadership, or `None` unless this node leads the stream.
+    pub fn leadership_of(&self, stream: &StreamRef) -> Option<Leadership> {
+        let replica = self.leading_replica(stream.group())?;
+        let role = *replica.group.role().borrow();
+        let (group, term) = (replica.number(), role.term);
+        role.leads.then_some(Leadership { group, term })
+    }
+
+    /// Signals that the set of streams which this node leads may have changed, by an election or a move.
+    pub fn leadership_changes(&self) -> tokio::sync::watch::Receiver<()> {
+        self.leadership_changed.subscribe()
+    }
+
+    /// Returns the clock that timestamps messages, in nanoseconds since the Unix epoch.
+    pub fn wall_ns(&self) -> u64 {
+        self.clock.wall_ns()
+    }
+}
+
+fn stored(outcome: Outcome) -> Result<Stored, Error> {
+    let (seq, duplicate) = match outcome {
+        Outcome::Stored { seq } | Outcome::Counted { seq, .. } => (seq, false),
+        Outcome::Duplicate { seq } => (seq, true),
+        Outcome::Refused(error) => return Err(error),
+        Outcome::Done { .. } | Outcome::Partial { .. } => return Err(Error::OutcomeUnknown),
+    };
+    Ok(Stored { seq, duplicate })
+}

@@ -1,0 +1,97 @@
+//! Queue policies, and the dead letters that the engine passes to the frontend for dead-lettering.
+
+use bytes::Bytes;
+use mainstem_record::Origin;
+
+use crate::delivery::{ConsumerKey, EngineInbox};
+use crate::handle::StreamRef;
+
+/// A queue's limits and its handling of dead messages. Applies to consumers with [delivery ownership](crate::OWNED_KEY).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueuePolicy {
+    /// Ready messages older than this expire.
+    pub max_age_ns: Option<u64>,
+    /// Maximum number of ready messages. Beyond it, messages are dropped from the head.
+    pub max_msgs: Option<u64>,
+    /// Maximum accounted size of the ready messages.
+    pub max_bytes: Option<u64>,
+    /// Maximum deliveries per message.
+    pub max_deliver: Option<u64>,
+    /// If set, dead messages stay in the stream until [`StreamEvents::dead_letters`](crate::StreamEvents::dead_letters) has
+    /// settled them. Otherwise they are removed immediately.
+    pub has_dead_letter_target: bool,
+    /// Time without readers or requests after which the queue is reported to
+    /// [`StreamEvents::on_queue_unused`](crate::StreamEvents::on_queue_unused).
+    pub unused_ns: Option<u64>,
+    /// Whether the queue has a single active consumer.
+    pub is_single_active: bool,
+}
+
+/// The reason that a message is dead-lettered or dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Cause {
+    /// A client rejected it.
+    Rejected,
+    Expired,
+    /// The queue exceeded its length limit.
+    MaxLength,
+    /// It reached the delivery limit.
+    DeliveryLimit,
+}
+
+/// A dead message with its contents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeadLetter {
+    pub seq: u64,
+    pub cause: Cause,
+    pub origin: Origin,
+    pub subject: Bytes,
+    pub headers: Bytes,
+    pub properties: Bytes,
+    pub payload: Bytes,
+}
+
+/// An ordered batch of one queue's dead messages. Those not settled when it is dropped are offered again later, possibly by
+/// another leader, so the receiver must deduplicate by stream and sequence.
+pub struct DeadLetters {
+    stream: StreamRef,
+    letters: Vec<DeadLetter>,
+    settled: Vec<u64>,
+    reply_to: (EngineInbox, ConsumerKey),
+}
+
+impl DeadLetters {
+    pub(crate) fn new(
+        stream: StreamRef,
+        letters: Vec<DeadLetter>,
+        reply_to: (EngineInbox, ConsumerKey),
+    ) -> Self {
+        Self {
+            stream,
+            letters,
+            settled: Vec::new(),
+            reply_to,
+        }
+    }
+
+    pub fn stream(&self) -> &StreamRef {
+        &self.stream
+    }
+
+    pub fn letters(&self) -> &[DeadLetter] {
+        &self.letters
+    }
+
+    /// Allows the message to leave the queue, because it is stored elsewhere or has no destination.
+    pub fn settle(&mut self, seq: u64) {
+        self.settled.push(seq);
+    }
+}
+
+impl Drop for DeadLetters {
+    fn drop(&mut self) {
+        let (inbox, key) = &self.reply_to;
+        let (key, settled) = (*key, std::mem::take(&mut self.settled));
+        inbox.run(move |engine| engine.on_dead_letters_complete(key, &settled));
+    }
+}

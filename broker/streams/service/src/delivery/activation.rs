@@ -1,0 +1,339 @@
+//! Activates consumers by building their runtime state from the replicated state.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use mainstem_storage::StorageError;
+
+use super::changes::RemovalReason;
+use super::consumer::{Consumer, Pace, ProgressDelta};
+use super::input::ConsumerKey;
+use super::owners::{Owners, queue_consumer};
+use super::pending::PendingAcks;
+use super::priorities::Priorities;
+use super::push::Push;
+use super::selectors::has_skipped_messages;
+use super::{ConsumerEngine, Timer, waiting};
+use crate::command::StreamId;
+use crate::config::{AckPolicy, ConsumerConfig, DeliverPolicy, ReplayPolicy};
+use crate::events::{StreamEvents, Target};
+use crate::handle::{ConsumerRef, StreamRef};
+use crate::machine::{ConsumerState, StreamState, View};
+use crate::matching::Filters;
+
+/// Interval at which a new leader activates its queues, to spread the load.
+const QUEUE_ACTIVATION_INTERVAL_NS: u64 = 200_000;
+
+impl ConsumerEngine {
+    /// Activates the consumers that must run without a client request, and starts the streams' expiry timers.
+    pub(super) fn start(&mut self) {
+        let machine = Arc::clone(&self.parts.machine);
+        let events = Arc::clone(&self.parts.events);
+        let (keys, expiry_timers, queues) = machine.with(|view| {
+            let (mut keys, mut expiry_timers, mut queues) = (Vec::new(), Vec::new(), Vec::new());
+            for stream in view.streams().filter(|stream| stream.is_resident()) {
+                if stream.config.is_timed() {
+                    expiry_timers.push(Timer::Deadline(stream.id));
+                } else if stream.config.max_age_ns > 0 {
+                    expiry_timers.push(Timer::Expire(stream.id));
+                }
+                let required = stream.consumers().filter(must_be_active);
+                keys.extend(required.map(|consumer| (stream.id, consumer.id)));
+                let expires = || events.queue_policy(&stream.config).unused_ns.is_some();
+                let queue = queue_consumer(stream).filter(|_| stream.msgs > 0 || expires());
+                queues.extend(queue.map(|consumer| (stream.id, consumer)));
+            }
+            (keys, expiry_timers, queues)
+        });
+        for key in keys {
+            self.activate(key);
+        }
+        for timer in expiry_timers {
+            self.timers.set_no_later(timer, self.now_ns);
+        }
+        // Queues and their messages can expire without any client. Stagger their activation, since there may be many.
+        for (at, key) in queues.into_iter().enumerate() {
+            let at_ns = self.now_ns + at as u64 * QUEUE_ACTIVATION_INTERVAL_NS;
+            self.timers.set_no_later(Timer::Consumer(key), at_ns);
+        }
+    }
+
+    /// Finds a consumer by name and activates it. `None` if it does not exist.
+    pub(super) fn activate_by_name(&mut self, stream: StreamId, name: &str) -> Option<ConsumerKey> {
+        // The lookup allocates, because the map's tuple key owns the name.
+        if let Some(key) = self.names.get(&(stream, Box::from(name))) {
+            return Some(*key);
+        }
+        let machine = Arc::clone(&self.parts.machine);
+        let id = machine.with(|view| {
+            let state = view.stream(stream).filter(|state| state.is_resident())?;
+            state.consumer_named(name).map(|consumer| consumer.id)
+        })?;
+        self.activate((stream, id))
+    }
+
+    /// Activates a consumer that is expected to deliver soon.
+    pub(super) fn activate(&mut self, key: ConsumerKey) -> Option<ConsumerKey> {
+        self.ensure_active(key, true)
+    }
+
+    /// Activates a consumer unless it is active. With `expects_delivery`, also reserves its first deliveries.
+    pub(super) fn ensure_active(&mut self, key: ConsumerKey, expects_delivery: bool) -> Option<ConsumerKey> {
+        if self.consumers.contains_key(&key) {
+            return Some(key);
+        }
+        let handle = self.stream(key.0)?;
+        let wall_ns = self.parts.clock.wall_ns();
+        let times = (self.now_ns, wall_ns);
+        let events = &*self.parts.events;
+        let restored = self
+            .parts
+            .machine
+            .with(|view| restore(view, events, (key, handle), times));
+        let consumer = restored.unwrap_or_else(|error| {
+            tracing::error!(stream = key.0.0, consumer = key.1.0, %error, "cannot restore consumer");
+            None
+        })?;
+        let has_pending = !consumer.pending.is_empty();
+        let name = Box::from(&**consumer.handle.name());
+        self.names.insert((key.0, name), key);
+        self.by_stream.entry(key.0).or_default().push(key);
+        self.consumers.insert(key, Box::new(consumer));
+        self.load_queue_policy(key);
+        if has_pending {
+            // Pending messages may have been removed while the consumer was inactive.
+            self.recheck_consumer(key, RemovalReason::Removed);
+        } else if expects_delivery {
+            self.reserve_ahead(key);
+        }
+        self.check_interest(key);
+        self.save_initial_info(key, wall_ns);
+        self.tick(key);
+        Some(key)
+    }
+
+    /// Saves a new push consumer's info before it starts delivering, so that the create response shows the full backlog.
+    fn save_initial_info(&mut self, key: ConsumerKey, wall_ns: u64) {
+        let is_new = |consumer: &&mut Box<Consumer>| {
+            consumer.is_push() && consumer.delivered.consumer == 0 && is_recent(consumer.created_ns, wall_ns)
+        };
+        if self.consumers.get_mut(&key).filter(is_new).is_some() {
+            let info = self.info(key).map(Box::new);
+            if let Some(consumer) = self.consumers.get_mut(&key) {
+                consumer.initial_info = info;
+            }
+        }
+    }
+
+    /// Reserves the first deliveries before any request arrives. Skipped if acks are pending: the next request may be far off,
+    /// and after a crash reserved messages count as delivered.
+    pub(super) fn reserve_ahead(&mut self, key: ConsumerKey) {
+        if let Some(consumer) = self.consumers.get_mut(&key)
+            && consumer.pending.is_empty()
+            && let Some(up_to) = consumer.next_reservation(None)
+        {
+            consumer.delta.reserve = up_to;
+            consumer.requested_reservation = up_to;
+            self.dirty.insert(key);
+        }
+    }
+
+    /// Applies a consumer's updated configuration to its runtime state.
+    pub(crate) fn reconfigure(&mut self, key: ConsumerKey) {
+        let machine = Arc::clone(&self.parts.machine);
+        let config = machine.with(|view| Some(Arc::clone(&view.stream(key.0)?.consumer(key.1)?.config)));
+        let (Some(config), Some(consumer)) = (config, self.consumers.get_mut(&key)) else {
+            return;
+        };
+        if Arc::ptr_eq(&config, &consumer.config) {
+            return;
+        }
+        let filters = Filters::new(config.filters());
+        let filters_changed = std::mem::replace(&mut consumer.filters, filters) != consumer.filters;
+        (consumer.cached_count, consumer.initial_info) = (None, None);
+        let mut redeliver = Vec::new();
+        if config.deliver_subject != consumer.config.deliver_subject {
+            consumer.push = new_push_state(&consumer.handle, &config, self.now_ns);
+            redeliver = consumer.pending.sequences().collect();
+        }
+        if config.pause_until_ns != consumer.config.pause_until_ns {
+            consumer.is_paused = config.pause_until_ns > self.parts.clock.wall_ns();
+        }
+        consumer.configure(config);
+        consumer.last_used_ns = self.now_ns;
+        if filters_changed && let Err(error) = machine.with(|view| restore_initial_messages(view, consumer)) {
+            tracing::error!(consumer = ?consumer.handle, %error, "cannot determine the consumer's initial messages after a filter change");
+        }
+        // Redeliver pending messages, since the subscriber of the new deliver subject has none of them.
+        for seq in redeliver {
+            self.requeue(key, seq);
+        }
+        self.tick(key);
+    }
+}
+
+/// Whether the consumer is so new that its create request may still be in progress.
+pub(super) fn is_recent(created_ns: u64, wall_ns: u64) -> bool {
+    const RECENT_NS: u64 = 10_000_000_000;
+    wall_ns.saturating_sub(created_ns) < RECENT_NS
+}
+
+/// Whether the consumer must run without a client request: it pushes, or has an inactivity threshold, a pause, pending acks or a
+/// previous leader's reservation. A reservation must be loaded now, so that messages stored later are not mistaken for possible
+/// deliveries of that leader.
+pub(super) fn must_be_active(consumer: &&ConsumerState) -> bool {
+    consumer.config.is_push()
+        || consumer.config.inactive_threshold_ns > 0
+        || consumer.config.pause_until_ns > 0
+        || !consumer.pending.is_empty()
+        || consumer.reserved > consumer.delivered.stream
+}
+
+/// Builds a consumer's runtime state from the replicated state. Deactivating and restoring a consumer never changes which
+/// messages it receives.
+pub(super) fn restore(
+    view: &mut View,
+    events: &dyn StreamEvents,
+    (key, stream): (ConsumerKey, StreamRef),
+    (now_ns, wall_ns): (u64, u64),
+) -> Result<Option<Consumer>, StorageError> {
+    let Some(stream_state) = view.stream(key.0).filter(|stream| stream.is_resident()) else {
+        return Ok(None);
+    };
+    let Some(state) = stream_state.consumer(key.1) else {
+        return Ok(None);
+    };
+    let handle = ConsumerRef::new(stream, Arc::clone(&state.name));
+    let mut consumer = consumer_from_state(key, handle, state, stream_state, now_ns);
+    consumer.is_paused = state.config.pause_until_ns > wall_ns;
+    if consumer.owners.is_some() {
+        consumer.priorities = Priorities::for_stream(events, &stream_state.config);
+    }
+    restore_pending(&mut consumer, state, now_ns, wall_ns);
+    if consumer.owners.is_some() && consumer.priorities.is_none() && has_skipped_messages(view, &consumer)? {
+        consumer.priorities = Some(Box::default());
+    }
+    if consumer.priorities.is_some() && consumer.reserved <= consumer.delivered.stream {
+        // No reservation is outstanding, so the previous leader's deliveries are known exactly.
+        consumer.maybe_delivered_seq = 0;
+    }
+    restore_initial_messages(view, &mut consumer)?;
+    Ok(Some(consumer))
+}
+
+fn consumer_from_state(
+    key: ConsumerKey,
+    handle: ConsumerRef,
+    state: &ConsumerState,
+    stream: &StreamState,
+    now_ns: u64,
+) -> Consumer {
+    let takes_acks = state.config.ack_policy != AckPolicy::None;
+    Consumer {
+        key,
+        push: new_push_state(&handle, &state.config, now_ns),
+        handle,
+        filters: state.filters.clone(),
+        config: Arc::clone(&state.config),
+        retention: stream.config.retention,
+        created_ns: state.created_ns,
+        next_seq: state.delivered.stream + 1,
+        delivered: state.delivered,
+        ack_floor: state.ack_floor,
+        reserved: state.reserved,
+        requested_reservation: state.reserved,
+        maybe_delivered_seq: match takes_acks {
+            true => state.reserved.min(stream.last_seq),
+            false => 0,
+        },
+        cached_count: None,
+        last_per_subject: VecDeque::new(),
+        pending: PendingAcks::default(),
+        owners: Owners::from_config(&state.config),
+        dead: None,
+        priorities: None,
+        single_active: None,
+        waiting: waiting::PullQueue::default(),
+        pin: None,
+        reset: None,
+        is_paused: false,
+        pace: Pace::default(),
+        delta: ProgressDelta::default(),
+        last_used_ns: now_ns,
+        activity: state.activity,
+        exhausted: BTreeSet::new(),
+        initial_info: None,
+        is_ready: false,
+        is_reading: false,
+        unpacked: None,
+        last_index: 0,
+        misses: None,
+    }
+}
+
+fn new_push_state(handle: &ConsumerRef, config: &ConsumerConfig, now_ns: u64) -> Option<Push> {
+    config.is_push().then(|| {
+        let to = Target {
+            account: handle.stream().account().clone(),
+            subject: config.deliver_subject.as_bytes().to_vec().into(),
+        };
+        Push::new(to, config.flow_control, now_ns)
+    })
+}
+
+/// Restores unacknowledged deliveries with their remaining ack wait.
+fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now_ns: u64, wall_ns: u64) {
+    if let Some(owners) = &mut consumer.owners {
+        consumer.pending.keep_order();
+        owners.await_claims(now_ns);
+    }
+    for pending in state.pending.values() {
+        // A message that was requeued unseen has count 0, but may have been delivered since.
+        let count = u64::from(pending.count).max(1);
+        let end_ns = pending.delivered_ns.saturating_add(consumer.ack_wait_ns(count));
+        let left_ns = end_ns.saturating_sub(wall_ns);
+        consumer.pending.delivered(
+            pending.stream_seq,
+            pending.consumer_seq,
+            count,
+            now_ns.saturating_add(left_ns),
+        );
+        if pending.count == 0 {
+            // No client is known to have had it, so it must not run into the delivery limit.
+            consumer.pending.queue(pending.stream_seq);
+        }
+    }
+}
+
+/// Sets up delivery of the remaining messages that predate the consumer, for the policies that treat them specially: last per
+/// subject, and replay at the original pace.
+fn restore_initial_messages(view: &mut View, consumer: &mut Consumer) -> Result<(), StorageError> {
+    let stream = consumer.key.0;
+    // With one message per subject, every message is its subject's last.
+    let has_earlier = view
+        .stream(stream)
+        .is_some_and(|stream| stream.config.max_msgs_per_subject != 1);
+    let wants_last = has_earlier && consumer.config.deliver_policy == DeliverPolicy::LastPerSubject;
+    let replays = consumer.config.replay_policy == ReplayPolicy::Original;
+    if !wants_last && !replays {
+        return Ok(());
+    }
+    let next_seq = consumer.delivered.stream + 1;
+    let since = view.seq_at_time(stream, consumer.created_ns)?;
+    if next_seq >= since {
+        return Ok(());
+    }
+    if replays {
+        consumer.pace.original_up_to = Some(since - 1);
+    }
+    if wants_last {
+        let last = view.last_per_subject(stream, &consumer.filters, since - 1)?;
+        let left = last
+            .iter()
+            .map(|position| position.seq)
+            .filter(|&seq| seq >= next_seq);
+        consumer.last_per_subject = left.collect();
+        consumer.next_seq = since;
+    }
+    Ok(())
+}

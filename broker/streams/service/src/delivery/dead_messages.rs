@@ -1,0 +1,464 @@
+//! Finds a queue's dead messages (expired, rejected, or over a length or delivery limit), and tracks those that await
+//! dead-lettering.
+//!
+//! This state is not persisted. The state machine sees such messages as delivered and unacknowledged, and a new leader
+//! determines again which are dead.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use mainstem_storage::StorageError;
+
+use super::consumer::Consumer;
+use super::picks::{Pick, count_undelivered};
+use crate::dead_letters::{Cause, QueuePolicy};
+use crate::machine::{Padding, View};
+use crate::types::{Ack, AckKind};
+
+/// Maximum messages awaiting dead-lettering. At this limit, further dead messages stay in the queue.
+const MAX_AWAITING_DEAD_LETTER: usize = 1024;
+
+/// Maximum messages checked in one scan of the queue's head.
+const MAX_CHECKS_PER_SCAN: usize = 256;
+
+/// Slack for commit latency, so that a message with a very short TTL still reaches a reader that was waiting for it.
+const EXPIRY_SLACK_NS: u64 = 50_000_000;
+/// Time for which the commit and delivery of a message do not expire it, if a consumer had capacity when it was published.
+const COMMIT_GRACE_NS: u64 = 5_000_000_000;
+/// A reader with at least this window pulls again as soon as its request is filled, so its demand is assumed to last for
+/// `REFILL_NS`.
+const WIDE_WINDOW: u64 = 128;
+const REFILL_NS: u64 = 500_000_000;
+
+/// Expiry, length limit and dead-letter state of one queue consumer.
+#[derive(Debug, Default)]
+pub(super) struct DeadLetterState {
+    pub(super) policy: QueuePolicy,
+    /// Dead messages that stay in the stream until they are dead-lettered, by sequence.
+    pub(super) waiting: BTreeMap<u64, DeadMessage>,
+    /// Whether a batch of dead letters is in flight.
+    pub(super) is_sending: bool,
+    /// Earliest monotonic time for sending the next batch.
+    pub(super) not_before_ns: u64,
+    /// Sequence and per-message TTL of the first ready message, once it has been read.
+    pub(super) head_ttl: Option<(u64, Option<u64>)>,
+    /// Monotonic time at which the first ready message expires.
+    head_expiry_ns: Option<u64>,
+    sizes: UnreadySizes,
+    pub(super) padding: Padding,
+    /// Wall-clock time since which consumers have had capacity without interruption.
+    demand_since_ns: u64,
+    /// The last request had a wide window.
+    expects_refill: bool,
+    /// Monotonic time until which the queue counts as used, and whether it had readers at the last check.
+    pub(super) last_use: (u64, bool),
+    /// Dead messages per cause since the last report.
+    pub(super) death_counts: Vec<(Cause, u64)>,
+}
+
+/// A dead message that awaits dead-lettering.
+#[derive(Debug)]
+pub(super) struct DeadMessage {
+    pub(super) cause: Cause,
+    /// Reply subject of the client that rejected it, which gets a confirmation once it is removed.
+    pub(super) reply: Option<Bytes>,
+}
+
+/// Sizes of messages that may still be in the stream but are not ready. Tracked only for queues with a byte limit.
+#[derive(Debug, Default)]
+struct UnreadySizes {
+    /// Each message's size, and whether it is currently unready.
+    by_seq: BTreeMap<u64, (u32, bool)>,
+    unready_bytes: u64,
+}
+
+impl UnreadySizes {
+    fn set(&mut self, seq: u64, size: u32, is_unready: bool) {
+        let before = self.by_seq.insert(seq, (size, is_unready));
+        let bytes = |(size, is_unready): (u32, bool)| if is_unready { u64::from(size) } else { 0 };
+        self.unready_bytes = self.unready_bytes + bytes((size, is_unready)) - before.map_or(0, bytes);
+    }
+
+    fn remove_range(&mut self, first: u64, last: u64) {
+        let removed: Vec<u64> = self.by_seq.range(first..=last).map(|(&seq, _)| seq).collect();
+        for seq in removed {
+            self.set(seq, 0, false);
+            self.by_seq.remove(&seq);
+        }
+    }
+}
+
+/// Result of scanning the head of a queue.
+pub(super) enum HeadScan {
+    /// The first ready message is deliverable, or the queue is empty.
+    Alive,
+    /// The first ready message must be read to learn its TTL.
+    UnknownTtl(Pick),
+    /// The first ready message has expired, but cannot be dead-lettered yet.
+    Blocked,
+    /// The scan limit was reached before a deliverable message.
+    Incomplete,
+}
+
+impl DeadLetterState {
+    pub(super) fn new(policy: QueuePolicy) -> Box<Self> {
+        Box::new(Self {
+            policy,
+            ..Self::default()
+        })
+    }
+
+    /// Whether the policy limits the age, count or size of ready messages.
+    pub(super) fn limits_backlog(&self) -> bool {
+        let QueuePolicy {
+            max_age_ns,
+            max_msgs,
+            max_bytes,
+            ..
+        } = self.policy;
+        max_age_ns.or(max_msgs).or(max_bytes).is_some()
+    }
+
+    /// Whether new messages require a scan of the head even if no reader is waiting.
+    pub(super) fn needs_check(&self) -> bool {
+        self.head_ttl.is_none() || self.policy.max_msgs.or(self.policy.max_bytes).is_some()
+    }
+
+    /// Monotonic time of the next expiry, dead-letter attempt or unused-queue check.
+    pub(super) fn next_time(&self) -> Option<u64> {
+        let has_unsent = !self.is_sending && !self.waiting.is_empty();
+        let retry_ns = has_unsent.then_some(self.not_before_ns);
+        let (used_ns, is_read) = self.last_use;
+        let lasts_ns = if is_read { Some(0) } else { self.policy.unused_ns };
+        let unused_ns = self
+            .policy
+            .unused_ns
+            .and(lasts_ns)
+            .map(|lasts_ns| used_ns + lasts_ns);
+        [self.head_expiry_ns, retry_ns, unused_ns]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Whether a batch of dead letters can be sent now.
+    pub(super) fn is_due(&self, now_ns: u64) -> bool {
+        !self.is_sending && !self.waiting.is_empty() && self.not_before_ns <= now_ns
+    }
+
+    /// Excludes a message from the ready bytes. Without a `size`, uses the one recorded earlier.
+    pub(super) fn mark_unready(&mut self, seq: u64, size: Option<u32>) {
+        let size = size
+            .map(|size| self.padding.weight(seq, size))
+            .or_else(|| self.sizes.by_seq.get(&seq).map(|(size, _)| *size));
+        if let Some(size) = size.filter(|_| self.policy.max_bytes.is_some()) {
+            self.sizes.set(seq, size, true);
+        }
+    }
+
+    /// Counts a requeued message as ready again.
+    pub(super) fn requeue(&mut self, seq: u64) {
+        if let Some(&(size, _)) = self.sizes.by_seq.get(&seq) {
+            self.sizes.set(seq, size, false);
+        }
+    }
+
+    /// Forgets ranges that were removed from the stream. Returns whether the byte limit must be rechecked.
+    pub(super) fn on_removed(&mut self, ranges: &[(u64, u64)]) -> bool {
+        ranges
+            .iter()
+            .for_each(|&(first, last)| self.sizes.remove_range(first, last));
+        self.policy.max_bytes.is_some()
+    }
+
+    fn count_death(&mut self, cause: Cause) {
+        match self
+            .death_counts
+            .iter_mut()
+            .find(|(counted_cause, _)| *counted_cause == cause)
+        {
+            Some((_, count)) => *count += 1,
+            None => self.death_counts.push((cause, 1)),
+        }
+    }
+
+    /// Rebuilds the clients' rejections of messages that await dead-lettering, for forwarding to the next leader.
+    pub(super) fn rejected(&self) -> impl Iterator<Item = Ack> {
+        let rejected = self
+            .waiting
+            .iter()
+            .filter(|(_, message)| message.cause == Cause::Rejected);
+        rejected.map(|(&stream_seq, message)| Ack {
+            kind: AckKind::Term {
+                reason: String::new(),
+            },
+            stream_seq,
+            consumer_seq: 0,
+            delivered: 0,
+            reply: message.reply.clone(),
+            requester: Bytes::new(),
+        })
+    }
+}
+
+/// The amount by which a queue exceeds its length limits.
+struct Excess {
+    msgs: u64,
+    bytes: u64,
+}
+
+impl Excess {
+    /// Computes the excess, given that waiting requests take `wanted` of the `ready` messages immediately.
+    fn new(dead: &DeadLetterState, (ready, wanted): (u64, u64), stream_bytes: u64) -> Self {
+        let remaining = ready.saturating_sub(wanted);
+        let beyond = |amount: u64, max: Option<u64>| amount.saturating_sub(max.unwrap_or(u64::MAX));
+        let ready_bytes = u128::from(stream_bytes.saturating_sub(dead.sizes.unready_bytes));
+        // Estimate: assume that the messages taken immediately are of average size.
+        let bytes = ready_bytes * u128::from(remaining) / u128::from(ready.max(1));
+        Self {
+            msgs: beyond(remaining, dead.policy.max_msgs),
+            bytes: beyond(u64::try_from(bytes).unwrap_or(u64::MAX), dead.policy.max_bytes),
+        }
+    }
+
+    fn is_any(&self) -> bool {
+        self.msgs > 0 || self.bytes > 0
+    }
+}
+
+/// Discards expired and excess messages from the head of the queue.
+pub(super) fn scan_head(
+    view: &mut View,
+    consumer: &mut Consumer,
+    (now_ns, wall_ns): (u64, u64),
+) -> Result<HeadScan, StorageError> {
+    let ready = count_undelivered(view, consumer)? + consumer.pending.queued() as u64;
+    let wanted = consumer.waiting.wanted(ready);
+    let limits_bytes = consumer
+        .dead
+        .as_ref()
+        .is_some_and(|dead| dead.policy.max_bytes.is_some());
+    let bytes = if limits_bytes {
+        view.weight(consumer.key.0)?
+    } else {
+        0
+    };
+    let awaits_claims = consumer.awaits_claims();
+    let Some(dead) = &mut consumer.dead else {
+        return Ok(HeadScan::Alive);
+    };
+    let (policy, mut excess) = (dead.policy, Excess::new(dead, (ready, wanted), bytes));
+    dead.head_expiry_ns = None;
+    for _ in 0..MAX_CHECKS_PER_SCAN {
+        let first = first_ready(view, consumer)?;
+        let grace_ns = first.map_or(0, |pick| consumer.grace_ns(&pick, wall_ns));
+        let Some(dead) = &mut consumer.dead else { break };
+        let Some(pick) = first else {
+            dead.head_ttl = None;
+            return Ok(HeadScan::Alive);
+        };
+        let position = &pick.position;
+        let message_ttl_ns = match dead.head_ttl {
+            Some((seq, ttl_ns)) if seq == position.seq => ttl_ns,
+            _ if wanted > 0 => None,
+            _ => return Ok(HeadScan::UnknownTtl(pick)),
+        };
+        let ttl_ns = message_ttl_ns.into_iter().chain(policy.max_age_ns).min();
+        let is_expired = ttl_ns
+            .is_some_and(|ttl_ns| wall_ns.saturating_sub(position.timestamp_ns) >= ttl_ns.max(grace_ns));
+        if !is_expired && !excess.is_any() {
+            dead.head_expiry_ns = ttl_ns.map(|ttl_ns| {
+                let expiry_ns = position.timestamp_ns.saturating_add(ttl_ns);
+                now_ns + expiry_ns.checked_sub(wall_ns).unwrap_or(EXPIRY_SLACK_NS).max(1)
+            });
+            return Ok(HeadScan::Alive);
+        }
+        // Wait for claims first, so that the previous leader's dead letters keep their place in the order.
+        if policy.has_dead_letter_target && (awaits_claims || dead.waiting.len() >= MAX_AWAITING_DEAD_LETTER)
+        {
+            // A message that is only in excess, not expired, stays deliverable while it cannot be dead-lettered.
+            return Ok(if is_expired {
+                HeadScan::Blocked
+            } else {
+                HeadScan::Alive
+            });
+        }
+        excess.msgs = excess.msgs.saturating_sub(1);
+        excess.bytes = excess
+            .bytes
+            .saturating_sub(dead.padding.weight(position.seq, position.size).into());
+        let cause = if is_expired {
+            Cause::Expired
+        } else {
+            Cause::MaxLength
+        };
+        consumer.discard_ready(&pick, cause, (now_ns, wall_ns));
+    }
+    Ok(HeadScan::Incomplete)
+}
+
+/// Returns the queue's next message in delivery order.
+pub(super) fn first_ready(view: &mut View, consumer: &mut Consumer) -> Result<Option<Pick>, StorageError> {
+    if let Some(priorities) = &mut consumer.priorities {
+        let next = priorities.next(view, (consumer.key.0, &consumer.pending), 1)?;
+        return Ok(next.first().map(|&position| consumer.pick(position)));
+    }
+    while let Some((seq, unacked)) = consumer.pending.first_queued() {
+        let Some(position) = view.position(consumer.key.0, seq)? else {
+            consumer.pending.remove(seq);
+            consumer.delta.mark_deleted(seq);
+            continue;
+        };
+        return Ok(Some(Pick {
+            position,
+            count: unacked.count + 1,
+            is_new: false,
+            pending: 0,
+        }));
+    }
+    let mut next = Vec::new();
+    view.next_matches(consumer.key.0, &consumer.filters, consumer.next_seq, 1, &mut next)?;
+    Ok(next.first().map(|&position| consumer.pick(position)))
+}
+
+impl Consumer {
+    /// Whether deliveries of a previous leader are still waiting to be claimed by their owners.
+    pub(super) fn awaits_claims(&self) -> bool {
+        let (Some(owners), Some(dead)) = (&self.owners, &self.dead) else {
+            return false;
+        };
+        let known = self.pending.queued() + dead.waiting.len() + owners.count();
+        owners.awaits_claims() && self.pending.len() > known
+    }
+
+    /// Whether the message has outlived `ttl_ns` and its grace period.
+    pub(super) fn is_expired(&self, pick: &Pick, ttl_ns: Option<u64>, wall_ns: u64) -> bool {
+        ttl_ns.is_some_and(|ttl_ns| {
+            wall_ns.saturating_sub(pick.position.timestamp_ns) >= ttl_ns.max(self.grace_ns(pick, wall_ns))
+        })
+    }
+
+    fn has_demand(&self, wall_ns: u64) -> bool {
+        !self.waiting.is_empty()
+            || self
+                .dead
+                .as_ref()
+                .is_some_and(|dead| dead.expects_refill && wall_ns < self.activity.delivered_ns + REFILL_NS)
+    }
+
+    /// Tracks continuous demand. Must be called before a request with this `credit` is admitted.
+    pub(super) fn record_demand(&mut self, credit: u64, wall_ns: u64) {
+        let is_new = !self.has_demand(wall_ns);
+        if let Some(dead) = &mut self.dead {
+            dead.expects_refill = credit >= WIDE_WINDOW;
+            if is_new {
+                dead.demand_since_ns = wall_ns;
+            }
+        }
+    }
+
+    /// The age below which a message does not expire, because only the broker has delayed its first delivery.
+    fn grace_ns(&self, pick: &Pick, wall_ns: u64) -> u64 {
+        let was_awaited = self
+            .dead
+            .as_ref()
+            .is_some_and(|dead| dead.demand_since_ns <= pick.position.timestamp_ns + EXPIRY_SLACK_NS);
+        match was_awaited && pick.count == 1 && self.has_demand(wall_ns) {
+            false => 0,
+            // Waiting readers have selectors, and may not want this message.
+            true if self.has_selectors() => EXPIRY_SLACK_NS,
+            true => COMMIT_GRACE_NS,
+        }
+    }
+
+    /// Handles the death of a ready message: schedules it for dead-lettering, or drops it.
+    pub(super) fn discard_ready(&mut self, pick: &Pick, cause: Cause, (now_ns, wall_ns): (u64, u64)) {
+        let seq = pick.position.seq;
+        let keeps = self
+            .dead
+            .as_ref()
+            .is_some_and(|dead| dead.policy.has_dead_letter_target);
+        if !pick.is_new {
+            return self.discard_pending(seq, cause, None);
+        }
+        if keeps {
+            // Record it as delivered, so that a new leader knows that it is still in the stream.
+            self.record_delivery(pick, now_ns, wall_ns);
+            return self.discard_pending(seq, cause, None);
+        }
+        if let Some(dead) = &mut self.dead {
+            dead.count_death(cause);
+        }
+        self.drop_ready(pick);
+    }
+
+    /// Removes a ready message from the queue without delivering it.
+    pub(super) fn drop_ready(&mut self, pick: &Pick) {
+        let seq = pick.position.seq;
+        match pick.is_new {
+            true => {
+                self.advance_past(seq);
+                self.delta.position_changed = true;
+            }
+            false => drop(self.pending.remove(seq)),
+        }
+        self.mark_acked(seq);
+        if let Some(dead) = &mut self.dead {
+            dead.mark_unready(seq, Some(pick.position.size));
+        }
+        self.update_ack_floor();
+    }
+
+    /// Handles the death of a delivered message: schedules it for dead-lettering, or drops it.
+    pub(super) fn discard_pending(&mut self, seq: u64, cause: Cause, reply: Option<Bytes>) {
+        if let Some(owners) = &mut self.owners {
+            owners.release(seq);
+        }
+        let Some(dead) = &mut self.dead else { return };
+        dead.mark_unready(seq, None);
+        if let Some(message) = dead.waiting.get_mut(&seq) {
+            message.reply = reply.or(message.reply.take());
+            return;
+        }
+        dead.count_death(cause);
+        if dead.policy.has_dead_letter_target {
+            dead.waiting.insert(seq, DeadMessage { cause, reply });
+            self.pending.set_deadline(seq, u64::MAX);
+        } else {
+            self.pending.remove(seq);
+            self.mark_acked(seq);
+            self.update_ack_floor();
+        }
+    }
+
+    /// Whether the message awaits dead-lettering.
+    pub(super) fn is_dead(&self, seq: u64) -> bool {
+        self.dead
+            .as_ref()
+            .is_some_and(|dead| dead.waiting.contains_key(&seq))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unready_messages_do_not_count_toward_max_bytes() {
+        let mut dead = DeadLetterState::new(QueuePolicy {
+            max_bytes: Some(100),
+            ..QueuePolicy::default()
+        });
+        let excess = |dead: &DeadLetterState, ready| Excess::new(dead, (ready, 0), 150).bytes;
+        assert_eq!(excess(&dead, 3), 50);
+        dead.mark_unready(1, Some(60));
+        assert_eq!(excess(&dead, 2), 0);
+        dead.requeue(1);
+        assert_eq!(excess(&dead, 3), 50);
+        dead.mark_unready(1, None);
+        dead.mark_unready(2, Some(30));
+        assert_eq!(dead.sizes.unready_bytes, 90);
+        assert!(dead.on_removed(&[(1, 2)]));
+        assert_eq!((dead.sizes.unready_bytes, dead.sizes.by_seq.len()), (0, 0));
+    }
+}

@@ -1,0 +1,271 @@
+//! The consumer engine: one task per group, which runs the group's consumers on its leader.
+//!
+//! Owns the runtime state of active consumers: waiting pull requests, unacknowledged deliveries and timers. The replicated state
+//! lags behind it: progress is proposed in batches, deliveries are reserved in advance, and a restart treats reserved messages
+//! as delivered. Idle consumers have no runtime state.
+//!
+//! A *turn* is one iteration of the engine's event loop. A *slice* is a batch of deliveries for one consumer.
+
+mod acks;
+mod activation;
+mod changes;
+mod consumer;
+mod dead_messages;
+mod deadlines;
+mod info;
+mod input;
+mod moves;
+mod owners;
+mod peek;
+mod pending;
+mod picks;
+mod planner;
+mod priorities;
+mod priority_groups;
+mod progress;
+mod pulls;
+mod purge;
+mod push;
+mod quiesce;
+mod reading;
+mod reap;
+mod reset;
+mod selectors;
+mod serve;
+mod single_active;
+mod slice;
+mod subscription_waiters;
+mod tick;
+mod timers;
+mod waiting;
+
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use mainstem_storage::LogStore;
+
+use self::consumer::Consumer;
+pub(crate) use self::input::{ConsumerKey, EngineInbox, Input};
+use self::progress::Proposal;
+use self::reading::DiskReads;
+pub(crate) use self::subscription_waiters::SubscriptionWaiters;
+use self::timers::Timers;
+use crate::clock::{Clock, Sleep};
+use crate::command::StreamId;
+use crate::events::StreamEvents;
+use crate::handle::StreamRef;
+use crate::machine::GroupMachine;
+use crate::proposer::{LeaderRoute, ProposalQueue};
+use crate::readers::Readers;
+use crate::registry::Registry;
+
+/// Maximum inputs processed in one turn of the event loop.
+const MAX_INPUTS_PER_TURN: usize = 1024;
+
+/// Maximum delivery batches (slices) in one turn of the event loop.
+const MAX_SLICES_PER_TURN: usize = 16;
+
+/// Time budget for deliveries in one turn. No slice starts after it, because other tasks share the thread.
+const TURN_BUDGET_NS: u64 = 2_000_000;
+
+/// The engine's dependencies.
+pub(crate) struct EngineParts {
+    pub(crate) group: u32,
+    /// The Raft term in which this node leads the group.
+    pub(crate) term: u64,
+    pub(crate) route: Arc<LeaderRoute>,
+    pub(crate) machine: Arc<GroupMachine>,
+    pub(crate) log: Arc<dyn LogStore>,
+    pub(crate) proposals: Arc<ProposalQueue>,
+    pub(crate) inbox: EngineInbox,
+    pub(crate) events: Arc<dyn StreamEvents>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) readers: Readers,
+}
+
+/// The kinds of engine timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Timer {
+    Consumer(ConsumerKey),
+    /// A stream's oldest messages reach `max_age`.
+    Expire(StreamId),
+    /// Replaces `Expire` for a stream with per-message TTLs or schedules.
+    Deadline(StreamId),
+    /// Proposes non-urgent consumer progress.
+    Progress,
+}
+
+/// Reason for the engine to exit.
+enum ExitReason {
+    /// The engine's inbox was closed.
+    Closed,
+    /// This node lost leadership of the group.
+    LostLeadership,
+}
+
+/// Runs the active consumers of one group.
+pub(crate) struct ConsumerEngine {
+    parts: EngineParts,
+    consumers: HashMap<ConsumerKey, Box<Consumer>, foldhash::fast::FixedState>,
+    /// Active consumers by stream and name.
+    names: HashMap<(StreamId, Box<str>), ConsumerKey, foldhash::fast::FixedState>,
+    by_stream: HashMap<StreamId, Vec<ConsumerKey>, foldhash::fast::FixedState>,
+    /// Streams that are about to move to another group.
+    leaving: HashSet<StreamId>,
+    /// Round-robin queue of consumers that may have messages to deliver.
+    ready: VecDeque<ConsumerKey>,
+    reads: DiskReads,
+    deadline_rounds: deadlines::DeadlineRounds,
+    timers: Timers<Timer>,
+    /// Consumers with progress that has not been proposed yet.
+    dirty: BTreeSet<ConsumerKey>,
+    /// The last dirty consumer that was proposed. The next proposal continues after it.
+    last_proposed: Option<ConsumerKey>,
+    proposal: Option<Proposal>,
+    /// Earliest monotonic time for the next proposal; delays the retry after a failed one.
+    progress_not_before_ns: u64,
+    sleep: Option<(u64, Sleep)>,
+    /// Monotonic time at the start of the current turn.
+    now_ns: u64,
+}
+
+impl ConsumerEngine {
+    pub(crate) fn new(parts: EngineParts) -> Self {
+        Self {
+            parts,
+            consumers: HashMap::default(),
+            names: HashMap::default(),
+            by_stream: HashMap::default(),
+            leaving: HashSet::new(),
+            ready: VecDeque::new(),
+            reads: DiskReads::default(),
+            deadline_rounds: deadlines::DeadlineRounds::default(),
+            timers: Timers::default(),
+            dirty: BTreeSet::new(),
+            last_proposed: None,
+            proposal: None,
+            progress_not_before_ns: 0,
+            sleep: None,
+            now_ns: 0,
+        }
+    }
+
+    /// Runs until the inbox is closed and all progress is committed, or until `lost` signals the loss of leadership.
+    pub(crate) async fn run(mut self, lost: impl Future<Output = ()>) {
+        self.now_ns = self.parts.clock.steady_ns();
+        self.start();
+        let ended = std::future::poll_fn(|cx| self.poll_turn(cx));
+        let end = tokio::select! {
+            end = ended => end,
+            () = lost => ExitReason::LostLeadership,
+        };
+        match end {
+            ExitReason::LostLeadership => self.step_down(),
+            ExitReason::Closed => self.finish().await,
+        }
+    }
+
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<ExitReason> {
+        // After a process stall, another node may already be the leader.
+        if !self.parts.route.leads_now() {
+            return Poll::Ready(ExitReason::LostLeadership);
+        }
+        self.parts.inbox.queue().register(cx);
+        self.now_ns = self.parts.clock.steady_ns();
+        if self.parts.inbox.is_quiescing() && !self.parts.inbox.is_closed() {
+            self.poll_quiesce(cx);
+            return Poll::Pending;
+        }
+        // Count the inputs before processing state changes, so that each input sees everything applied before it was sent. For
+        // example, a pull sent after a consumer's deletion was confirmed must not find that consumer.
+        let input_count = self.parts.inbox.queue().len().min(MAX_INPUTS_PER_TURN);
+        self.process_changes();
+        let more = self.process_inputs(input_count);
+        self.run_timers();
+        self.poll_rounds(cx);
+        self.serve_ready();
+        self.poll_progress(cx);
+        if self.parts.inbox.queue().is_closed() {
+            return Poll::Ready(ExitReason::Closed);
+        }
+        if more || !self.ready.is_empty() || self.poll_sleep(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Processes up to `count` inputs. Returns whether more are queued.
+    fn process_inputs(&mut self, count: usize) -> bool {
+        for _ in 0..count {
+            let Some(input) = self.parts.inbox.queue().pop() else {
+                return false;
+            };
+            match input {
+                Input::Pull {
+                    stream,
+                    consumer,
+                    request,
+                } => self.pull(&stream, &consumer, request),
+                Input::Ack {
+                    stream,
+                    consumer,
+                    ack,
+                } => self.ack(stream, &consumer, ack),
+                Input::FlowControl {
+                    stream,
+                    consumer,
+                    id,
+                    stored_seq,
+                } => self.flow_control(stream, &consumer, id, stored_seq),
+                Input::Run(work) => work(self),
+            }
+        }
+        self.parts.inbox.queue().len() > 0
+    }
+
+    fn serve_ready(&mut self) {
+        let end_ns = self.parts.clock.steady_ns() + TURN_BUDGET_NS;
+        for _ in 0..MAX_SLICES_PER_TURN {
+            let Some(key) = self.ready.pop_front() else {
+                return;
+            };
+            if let Some(consumer) = self.consumers.get_mut(&key) {
+                consumer.is_ready = false;
+                self.serve(key);
+            }
+            if self.parts.clock.steady_ns() > end_ns {
+                return;
+            }
+        }
+    }
+
+    /// Returns `Ready` when the next timer is due.
+    fn poll_sleep(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(next) = self.timers.next() else {
+            self.sleep = None;
+            return Poll::Pending;
+        };
+        if self.sleep.as_ref().is_none_or(|(until, _)| *until != next) {
+            self.sleep = Some((next, self.parts.clock.sleep_until(next)));
+        }
+        match &mut self.sleep {
+            Some((_, sleep)) => sleep.as_mut().poll(cx).map(|()| self.sleep = None),
+            None => Poll::Pending,
+        }
+    }
+
+    /// Schedules the consumer for delivery, unless it already is.
+    fn make_ready(&mut self, key: ConsumerKey) {
+        if let Some(consumer) = self.consumers.get_mut(&key)
+            && !std::mem::replace(&mut consumer.is_ready, true)
+        {
+            self.ready.push_back(key);
+        }
+    }
+
+    fn stream(&self, stream: StreamId) -> Option<StreamRef> {
+        self.parts.registry.by_id(stream)
+    }
+}

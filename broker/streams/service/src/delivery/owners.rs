@@ -1,0 +1,488 @@
+//! Ownership of queue deliveries: a delivered message belongs to the inbox that it was sent to. When that inbox loses its
+//! subscriber, the message is requeued immediately in its original position, regardless of the ack wait.
+//!
+//! Ownership is not persisted. After a leader change, owners claim their messages, and the unclaimed ones are requeued.
+
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+
+use super::ConsumerEngine;
+use super::input::ConsumerKey;
+use super::pending::PendingAcks;
+use crate::command::ConsumerId;
+use crate::config::{ConsumerConfig, OWNED_KEY, Retention};
+use crate::machine::StreamState;
+use crate::types::{Ack, AckKind, Window};
+
+/// Minimum interval between checks that owners still subscribe. With many consumers, it grows by
+/// `CHECK_INTERVAL_PER_CONSUMER_NS` for each.
+const CHECK_INTERVAL_NS: u64 = 100_000_000;
+const CHECK_INTERVAL_PER_CONSUMER_NS: u64 = 20_000;
+
+/// Time that owners have to claim a previous leader's deliveries.
+const FAILOVER_CLAIM_TIMEOUT_NS: u64 = 2_000_000_000;
+
+/// Time within which a delivery must be acknowledged or claimed. After it, the delivery is presumed lost between nodes.
+const CLAIM_TIMEOUT_NS: u64 = 5_000_000_000;
+
+/// Number of entries for settled messages that are tolerated before a cleanup.
+const MAX_STALE_ENTRIES: usize = 1024;
+
+fn is_owned(config: &ConsumerConfig) -> bool {
+    let value = config.metadata.get(OWNED_KEY);
+    value.is_some_and(|value| &**value == "true")
+}
+
+/// Returns the stream's only consumer if the stream is a queue.
+pub(super) fn queue_consumer(stream: &StreamState) -> Option<ConsumerId> {
+    let mut consumers = stream.consumers();
+    let consumer = consumers
+        .next()
+        .filter(|_| stream.config.retention == Retention::WorkQueue)?;
+    let is_queue = stream.is_resident() && consumers.next().is_none() && is_owned(&consumer.config);
+    is_queue.then_some(consumer.id)
+}
+
+/// The owners of one consumer's deliveries.
+#[derive(Debug, Default)]
+pub(super) struct Owners {
+    /// Each inbox's deliveries in the order sent, as consumer sequence and stream sequence.
+    by_inbox: HashMap<Bytes, BTreeSet<(u64, u64)>, FixedState>,
+    by_seq: HashMap<u64, Owner, FixedState>,
+    /// Inboxes that still hold messages but have stopped consuming.
+    withdrawn: HashSet<Bytes, FixedState>,
+    /// Deliveries to check for a claim, oldest first, as delivery time and stream sequence.
+    unclaimed: VecDeque<(u64, u64)>,
+    /// Monotonic time of the next check that owners still subscribe.
+    next_check_ns: u64,
+    /// Deadline for claiming a previous leader's deliveries.
+    claims_end_ns: Option<u64>,
+    /// The highest stream sequence that was sent, and its inbox.
+    highest: (u64, Bytes),
+    /// The highest that was sent to any other inbox.
+    highest_elsewhere: u64,
+}
+
+#[derive(Debug)]
+struct Owner {
+    inbox: Bytes,
+    consumer_seq: u64,
+    assigned_ns: u64,
+    /// Whether the owner has confirmed that it received the message.
+    is_claimed: bool,
+}
+
+impl Owners {
+    /// Returns `None` unless the configuration enables delivery ownership.
+    pub(super) fn from_config(config: &ConsumerConfig) -> Option<Box<Self>> {
+        is_owned(config).then(Box::default)
+    }
+
+    /// Starts the period in which owners can claim a previous leader's deliveries.
+    pub(super) fn await_claims(&mut self, now_ns: u64) {
+        self.claims_end_ns = Some(now_ns + FAILOVER_CLAIM_TIMEOUT_NS);
+    }
+
+    /// Makes `inbox` the owner of a delivery.
+    pub(super) fn assign(&mut self, (seq, consumer_seq): (u64, u64), inbox: &Bytes, now_ns: u64) {
+        self.release(seq);
+        if self.highest.1 != *inbox {
+            self.highest_elsewhere = self.highest_elsewhere.max(seq.min(self.highest.0));
+            if seq > self.highest.0 {
+                self.highest.1 = inbox.clone();
+            }
+        }
+        self.highest.0 = self.highest.0.max(seq);
+        let owner = Owner {
+            inbox: inbox.clone(),
+            consumer_seq,
+            assigned_ns: now_ns,
+            is_claimed: false,
+        };
+        self.by_seq.insert(seq, owner);
+        self.unclaimed.push_back((now_ns, seq));
+        let sent = (consumer_seq, seq);
+        match self.by_inbox.get_mut(inbox) {
+            Some(held) => drop(held.insert(sent)),
+            None => drop(self.by_inbox.insert(inbox.clone(), BTreeSet::from([sent]))),
+        }
+    }
+
+    /// A reader's remaining credit: its window minus the deliveries in flight to it.
+    pub(super) fn credit_of(&self, inbox: &Bytes, window: Window) -> u64 {
+        let held = self.by_inbox.get(inbox).into_iter().flatten();
+        let in_flight = held
+            .rev()
+            .take_while(|(consumer_seq, _)| *consumer_seq > window.seen);
+        window.credit.saturating_sub(in_flight.count() as u64)
+    }
+
+    /// Removes the owner of a message that was settled or requeued.
+    pub(super) fn release(&mut self, seq: u64) {
+        let Some(owner) = self.by_seq.remove(&seq) else {
+            return;
+        };
+        if let Some(held) = self.by_inbox.get_mut(&owner.inbox) {
+            held.remove(&(owner.consumer_seq, seq));
+            if held.is_empty() {
+                self.by_inbox.remove(&owner.inbox);
+                self.withdrawn.remove(&owner.inbox);
+            }
+        }
+    }
+
+    /// Builds a claim for each owned delivery, for forwarding to the next leader.
+    pub(super) fn claims(&self, pending: &PendingAcks) -> impl Iterator<Item = Ack> {
+        self.by_seq.iter().filter_map(|(&seq, owner)| {
+            let unacked = pending.get(seq)?;
+            Some(Ack {
+                kind: AckKind::Progress,
+                stream_seq: seq,
+                consumer_seq: owner.consumer_seq,
+                delivered: unacked.count,
+                reply: Some(owner.inbox.clone()),
+                requester: Bytes::new(),
+            })
+        })
+    }
+
+    /// The inboxes that hold messages and are still consuming.
+    pub(super) fn inboxes(&self) -> impl Iterator<Item = &Bytes> {
+        self.by_inbox
+            .keys()
+            .filter(|inbox| !self.withdrawn.contains(*inbox))
+    }
+
+    /// Marks an inbox as no longer consuming. Returns the unclaimed messages sent after the delivery `seen`, which reach no
+    /// client.
+    fn withdraw(&mut self, inbox: &Bytes, seen: u64) -> Vec<u64> {
+        let Some(held) = self.by_inbox.get(inbox) else {
+            return Vec::new();
+        };
+        self.withdrawn.insert(inbox.clone());
+        let later = held
+            .iter()
+            .rev()
+            .take_while(|(consumer_seq, _)| *consumer_seq > seen);
+        later
+            .map(|&(_, seq)| seq)
+            .filter(|seq| self.by_seq.get(seq).is_some_and(|owner| !owner.is_claimed))
+            .collect()
+    }
+
+    pub(super) fn check_now(&mut self) {
+        self.next_check_ns = 0;
+    }
+
+    /// Whether the inbox owns any messages.
+    pub(super) fn owns_any(&self, inbox: &Bytes) -> bool {
+        self.by_inbox.contains_key(inbox)
+    }
+
+    /// Number of owned messages.
+    pub(super) fn count(&self) -> usize {
+        self.by_seq.len()
+    }
+
+    /// Whether a previous leader's deliveries can still be claimed.
+    pub(super) fn awaits_claims(&self) -> bool {
+        self.claims_end_ns.is_some()
+    }
+
+    /// Whether a later message went to another consumer than this message's owner.
+    fn is_overtaken(&self, seq: u64) -> bool {
+        match self.by_seq.get(&seq) {
+            Some(owner) if owner.inbox == self.highest.1 => self.highest_elsewhere > seq,
+            _ => self.highest.0 > seq,
+        }
+    }
+
+    fn has_owner(&self, seq: u64) -> bool {
+        self.by_seq.contains_key(&seq)
+    }
+
+    /// Records that `inbox` received the message, if it is the owner.
+    fn mark_claimed(&mut self, seq: u64, inbox: &Bytes) {
+        if let Some(owner) = self.by_seq.get_mut(&seq).filter(|owner| owner.inbox == *inbox) {
+            owner.is_claimed = true;
+        }
+    }
+
+    /// Releases and returns the deliveries that were not claimed in time.
+    fn take_lost(&mut self, now_ns: u64) -> Vec<u64> {
+        let mut lost = Vec::new();
+        while let Some(&(assigned_ns, seq)) = self.unclaimed.front()
+            && assigned_ns + CLAIM_TIMEOUT_NS <= now_ns
+        {
+            self.unclaimed.pop_front();
+            let is_lost = |owner: &Owner| owner.assigned_ns == assigned_ns && !owner.is_claimed;
+            if self.by_seq.get(&seq).is_some_and(is_lost) {
+                self.release(seq);
+                lost.push(seq);
+            }
+        }
+        lost
+    }
+
+    pub(super) fn next_check(&self) -> Option<u64> {
+        let next_check_ns = (!self.by_inbox.is_empty()).then_some(self.next_check_ns);
+        next_check_ns.into_iter().chain(self.claims_end_ns).min()
+    }
+
+    /// Releases and returns, in ascending order, the messages whose owner has unsubscribed or did not claim them in time.
+    fn take_abandoned(
+        &mut self,
+        now_ns: u64,
+        pending: &PendingAcks,
+        is_subscribed: impl Fn(&Bytes) -> bool,
+    ) -> Vec<u64> {
+        let unsubscribed: Vec<Bytes> = self
+            .by_inbox
+            .keys()
+            .filter(|inbox| !is_subscribed(inbox))
+            .cloned()
+            .collect();
+        let mut abandoned = Vec::new();
+        for (_, seq) in unsubscribed
+            .iter()
+            .filter_map(|inbox| self.by_inbox.remove(inbox))
+            .flatten()
+        {
+            self.by_seq.remove(&seq);
+            abandoned.push(seq);
+        }
+        self.withdrawn.retain(|inbox| self.by_inbox.contains_key(inbox));
+        abandoned.extend(self.take_lost(now_ns));
+        if self.claims_end_ns.take_if(|end_ns| *end_ns <= now_ns).is_some() {
+            abandoned.extend(pending.sequences().filter(|&seq| !self.has_owner(seq)));
+        }
+        if self.by_seq.len() > 2 * pending.len() + MAX_STALE_ENTRIES {
+            let settled: Vec<u64> = self
+                .by_seq
+                .keys()
+                .copied()
+                .filter(|&seq| pending.get(seq).is_none())
+                .collect();
+            settled.into_iter().for_each(|seq| self.release(seq));
+        }
+        abandoned.sort_unstable();
+        abandoned.dedup();
+        abandoned
+    }
+}
+
+/// Whether `subject` is `inbox` followed by further tokens.
+fn is_below(subject: &[u8], inbox: &[u8]) -> bool {
+    subject
+        .strip_prefix(inbox)
+        .is_some_and(|rest| rest.first() == Some(&b'.'))
+}
+
+impl ConsumerEngine {
+    /// Handles a reader that has stopped consuming. It keeps what it had received up to the delivery `seen`; the rest is
+    /// requeued.
+    pub(super) fn withdraw(&mut self, key: ConsumerKey, inbox: &Bytes, seen: u64) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let Some(owners) = &mut consumer.owners else {
+            return;
+        };
+        consumer
+            .waiting
+            .requests
+            .retain(|request| request.to.subject != *inbox);
+        if let Some(single_active) = &mut consumer.single_active {
+            single_active.withdraw(inbox);
+        }
+        for seq in owners.withdraw(inbox, seen) {
+            self.requeue_unseen(key, seq);
+        }
+        self.check_single_active(key);
+        self.make_ready(key);
+    }
+
+    /// Requeues messages whose owner has unsubscribed or did not claim them in time.
+    pub(super) fn requeue_abandoned(&mut self, key: ConsumerKey) {
+        let (now_ns, consumers) = (self.now_ns, self.consumers.len() as u64);
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let Some(owners) = consumer
+            .owners
+            .as_mut()
+            .filter(|owners| owners.next_check().is_some_and(|at| at <= now_ns))
+        else {
+            return;
+        };
+        owners.next_check_ns = now_ns + CHECK_INTERVAL_NS.max(consumers * CHECK_INTERVAL_PER_CONSUMER_NS);
+        let (events, account) = (&self.parts.events, consumer.handle.stream().account());
+        let abandoned = owners.take_abandoned(now_ns, &consumer.pending, |inbox| {
+            events.has_interest(account, inbox)
+        });
+        for seq in abandoned {
+            self.requeue(key, seq);
+        }
+    }
+
+    /// Whether a nak comes from the message's current owner and refers to its current delivery. Always true without ownership.
+    pub(super) fn is_from_owner(&self, key: ConsumerKey, ack: &Ack) -> bool {
+        let Some(consumer) = self
+            .consumers
+            .get(&key)
+            .filter(|consumer| consumer.owners.is_some())
+        else {
+            return true;
+        };
+        let unacked = consumer.pending.get(ack.stream_seq);
+        unacked.is_some_and(|unacked| unacked.count == ack.delivered && !unacked.is_queued())
+            && !self.is_owned_by_other(key, ack)
+    }
+
+    /// Requeues a message whose last delivery reached no client. That never exhausts its delivery limit.
+    pub(super) fn requeue_unseen(&mut self, key: ConsumerKey, seq: u64) {
+        let mut is_overtaken = false;
+        if let Some(consumer) = self.consumers.get_mut(&key)
+            && let Some(owners) = &consumer.owners
+        {
+            is_overtaken = owners.is_overtaken(seq);
+            consumer.pending.uncount(seq);
+        }
+        self.defer_redelivery(key, seq, 0);
+        self.requeue(key, seq);
+        // Only a redelivery may reach a consumer after a later message.
+        if is_overtaken && let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.pending.count_at_least_once(seq);
+        }
+    }
+
+    /// Whether the message is now owned by another reader than the sender of `ack`. Such an ack is ignored, and a sender that
+    /// needs a confirmation retries.
+    pub(super) fn is_owned_by_other(&self, key: ConsumerKey, ack: &Ack) -> bool {
+        let is_owned_by_other = || {
+            let consumer = self.consumers.get(&key)?;
+            let Owner {
+                inbox,
+                is_claimed,
+                assigned_ns,
+                ..
+            } = consumer.owners.as_ref()?.by_seq.get(&ack.stream_seq)?;
+            let unacked = consumer.pending.get(ack.stream_seq)?;
+            Some(match &ack.reply {
+                // The other client has long had it, so no delivery can follow the confirmation.
+                Some(_)
+                    if ack.kind == AckKind::Ack
+                        && *is_claimed
+                        && assigned_ns + FAILOVER_CLAIM_TIMEOUT_NS <= self.now_ns =>
+                {
+                    false
+                }
+                Some(reply) => !is_below(reply, inbox),
+                None => unacked.count != ack.delivered,
+            })
+        };
+        is_owned_by_other().unwrap_or(false)
+    }
+
+    /// Handles an inbox's claim that it received a delivery, possibly from a previous leader. Returns `false` if the ack is not
+    /// a claim: it has no inbox, or the consumer has no ownership.
+    pub(super) fn claim(&mut self, key: ConsumerKey, ack: &Ack) -> bool {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return false;
+        };
+        let (Some(owners), Some(inbox)) = (&mut consumer.owners, &ack.reply) else {
+            return false;
+        };
+        let unacked = consumer.pending.get(ack.stream_seq);
+        let is_current =
+            unacked.is_some_and(|unacked| unacked.count == ack.delivered && !unacked.is_queued());
+        if is_current && !owners.has_owner(ack.stream_seq) {
+            owners.assign((ack.stream_seq, ack.consumer_seq), inbox, self.now_ns);
+            if let Some(single_active) = &mut consumer.single_active {
+                single_active.on_claim(inbox, self.parts.events.reader_priority(inbox));
+            }
+        }
+        let is_renewal = owners
+            .by_seq
+            .get(&ack.stream_seq)
+            .is_some_and(|owner| owner.is_claimed && owner.inbox == *inbox);
+        owners.mark_claimed(ack.stream_seq, inbox);
+        if is_renewal {
+            self.extend_ack_wait(key, ack.stream_seq);
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_of_unsubscribed_owner_are_abandoned() {
+        let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
+        let (mut owners, mut pending) = (Owners::default(), PendingAcks::default());
+        for (seq, inbox) in [(1, &a), (2, &b), (3, &a), (4, &a)] {
+            pending.delivered(seq, seq, 1, u64::MAX);
+            owners.assign((seq, seq), inbox, 0);
+        }
+        owners.release(3);
+        assert_eq!(owners.take_abandoned(0, &pending, |inbox| *inbox == b), [1, 4]);
+        assert!(owners.take_abandoned(0, &pending, |inbox| *inbox == b).is_empty());
+        assert_eq!(owners.by_seq.len(), 1);
+    }
+
+    #[test]
+    fn messages_unclaimed_after_failover_are_abandoned() {
+        let inbox = Bytes::from_static(b"a");
+        let (mut owners, mut pending) = (Owners::default(), PendingAcks::default());
+        for seq in 1..=3 {
+            pending.delivered(seq, seq, 1, u64::MAX);
+        }
+        owners.await_claims(0);
+        owners.assign((2, 2), &inbox, 0);
+        owners.mark_claimed(2, &inbox);
+        assert!(
+            owners
+                .take_abandoned(FAILOVER_CLAIM_TIMEOUT_NS - 1, &pending, |_| true)
+                .is_empty()
+        );
+        assert_eq!(
+            owners.take_abandoned(FAILOVER_CLAIM_TIMEOUT_NS, &pending, |_| true),
+            [1, 3]
+        );
+        assert!(owners.take_abandoned(u64::MAX, &pending, |_| true).is_empty());
+    }
+
+    #[test]
+    fn unclaimed_delivery_is_abandoned_after_timeout() {
+        let inbox = Bytes::from_static(b"a");
+        let (mut owners, mut pending) = (Owners::default(), PendingAcks::default());
+        for seq in 1..=2 {
+            pending.delivered(seq, seq, 1, u64::MAX);
+            owners.assign((seq, seq), &inbox, 7);
+        }
+        owners.mark_claimed(1, &inbox);
+        assert!(
+            owners
+                .take_abandoned(6 + CLAIM_TIMEOUT_NS, &pending, |_| true)
+                .is_empty()
+        );
+        assert_eq!(
+            owners.take_abandoned(7 + CLAIM_TIMEOUT_NS, &pending, |_| true),
+            [2]
+        );
+        assert!(owners.has_owner(1) && owners.unclaimed.is_empty());
+    }
+
+    #[test]
+    fn entries_of_settled_messages_are_cleaned_up() {
+        let inbox = Bytes::from_static(b"a");
+        let (mut owners, pending) = (Owners::default(), PendingAcks::default());
+        (0..=MAX_STALE_ENTRIES as u64).for_each(|seq| owners.assign((seq, seq), &inbox, 0));
+        owners.take_abandoned(0, &pending, |_| true);
+        assert!(owners.by_seq.is_empty() && owners.by_inbox.is_empty());
+    }
+}

@@ -1,0 +1,54 @@
+//! Finds a queue's ready messages without changing its delivery state.
+
+use std::sync::Arc;
+
+use super::ConsumerEngine;
+use super::activation::restore;
+use super::consumer::Consumer;
+use super::input::ConsumerKey;
+use crate::error::Error;
+use crate::from_storage;
+use crate::machine::Position;
+
+impl ConsumerEngine {
+    /// The ready messages among `candidates`, each with whether its next delivery would be a redelivery.
+    pub(crate) fn ready_among(
+        &mut self,
+        key: ConsumerKey,
+        candidates: Vec<Position>,
+    ) -> Result<Vec<(Position, bool)>, Error> {
+        if let Some(consumer) = self.consumers.get(&key) {
+            return Ok(consumer.ready_among(candidates));
+        }
+        // Activating the consumer would count as using the queue.
+        let stream = self.stream(key.0).ok_or(Error::NotAvailable)?;
+        let times = (self.now_ns, self.parts.clock.wall_ns());
+        let events = Arc::clone(&self.parts.events);
+        let restored = self
+            .parts
+            .machine
+            .with(|view| restore(view, &*events, (key, stream), times))
+            .map_err(from_storage)?;
+        Ok(restored.ok_or(Error::NotAvailable)?.ready_among(candidates))
+    }
+}
+
+impl Consumer {
+    fn ready_among(&self, candidates: Vec<Position>) -> Vec<(Position, bool)> {
+        candidates
+            .into_iter()
+            .filter(|position| self.would_deliver(position.seq))
+            .map(|position| (position, self.pick(position).count > 1))
+            .collect()
+    }
+
+    /// Whether the message is ready. Being in the stream is not enough, since an acknowledged message stays there until its
+    /// removal is committed.
+    fn would_deliver(&self, seq: u64) -> bool {
+        match (self.pending.get(seq), &self.priorities) {
+            (Some(unacked), _) => unacked.is_queued(),
+            (None, Some(priorities)) => !priorities.is_settled(seq),
+            (None, None) => seq >= self.next_seq,
+        }
+    }
+}

@@ -1,0 +1,368 @@
+//! Tracks unacknowledged deliveries: their deadlines, delivery counts and the redelivery queue.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
+use std::ops::RangeInclusive;
+
+/// Number of stale deadlines that are tolerated before the heap is rebuilt.
+const MAX_STALE_DEADLINES: usize = 1024;
+
+/// A delivered message that awaits its acknowledgement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Unacked {
+    /// Consumer sequence of its first delivery.
+    pub(super) consumer_seq: u64,
+    /// Deliveries so far.
+    pub(super) count: u64,
+    /// Monotonic time at which the ack wait ends.
+    deadline_ns: u64,
+    /// Whether it is due for redelivery.
+    queued: bool,
+    /// Whether the redelivery queue has an entry for it. The entry remains if the redelivery is deferred.
+    in_queue: bool,
+}
+
+impl Unacked {
+    pub(super) fn is_queued(&self) -> bool {
+        self.queued
+    }
+
+    /// Time of the last delivery, assuming that its ack wait was `wait_ns`.
+    pub(super) fn delivered_ns(&self, wait_ns: u64) -> u64 {
+        self.deadline_ns.saturating_sub(wait_ns)
+    }
+}
+
+/// A consumer's unacknowledged messages, by stream sequence.
+#[derive(Debug, Default)]
+pub(super) struct PendingAcks {
+    unacked: BTreeMap<u64, Unacked>,
+    /// Min-heap of deadline and sequence. Entries that no longer match their message's deadline are ignored.
+    deadlines: BinaryHeap<Reverse<(u64, u64)>>,
+    redelivery_queue: VecDeque<u64>,
+    /// Replaces `redelivery_queue` if redeliveries must follow stream order.
+    ordered_queue: Option<BTreeSet<u64>>,
+    redelivered: usize,
+    queued: usize,
+}
+
+impl PendingAcks {
+    /// Makes redeliveries follow stream order instead of the order of requeueing.
+    pub(super) fn keep_order(&mut self) {
+        self.ordered_queue = Some(BTreeSet::new());
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.unacked.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.unacked.is_empty()
+    }
+
+    /// Number of messages that were delivered more than once.
+    pub(super) fn redelivered(&self) -> usize {
+        self.redelivered
+    }
+
+    /// Number of messages that are due for redelivery.
+    pub(super) fn queued(&self) -> usize {
+        self.queued
+    }
+
+    pub(super) fn get(&self, seq: u64) -> Option<&Unacked> {
+        self.unacked.get(&seq)
+    }
+
+    /// The pending message with the lowest sequence.
+    pub(super) fn first(&self) -> Option<(u64, &Unacked)> {
+        self.unacked.iter().next().map(|(&seq, unacked)| (seq, unacked))
+    }
+
+    pub(super) fn sequences(&self) -> impl Iterator<Item = u64> {
+        self.unacked.keys().copied()
+    }
+
+    /// Records the `count`th delivery of a message.
+    pub(super) fn delivered(&mut self, seq: u64, consumer_seq: u64, count: u64, deadline_ns: u64) {
+        let unacked = self.unacked.entry(seq).or_insert(Unacked {
+            consumer_seq,
+            count: 0,
+            deadline_ns,
+            queued: false,
+            in_queue: false,
+        });
+        if unacked.count <= 1 && count > 1 {
+            self.redelivered += 1;
+        }
+        if let Some(queue) = &mut self.ordered_queue
+            && std::mem::take(&mut unacked.in_queue)
+        {
+            queue.remove(&seq);
+        }
+        unacked.count = count;
+        self.set_deadline(seq, deadline_ns);
+    }
+
+    /// Decrements a message's delivery count, for a delivery that reached no client.
+    pub(super) fn uncount(&mut self, seq: u64) {
+        if let Some(unacked) = self.unacked.get_mut(&seq) {
+            self.redelivered -= usize::from(unacked.count == 2);
+            unacked.count = unacked.count.saturating_sub(1);
+        }
+    }
+
+    /// Makes the next delivery a redelivery.
+    pub(super) fn count_at_least_once(&mut self, seq: u64) {
+        if let Some(unacked) = self.unacked.get_mut(&seq) {
+            unacked.count = unacked.count.max(1);
+        }
+    }
+
+    /// Sets a message's redelivery deadline, and cancels an immediate redelivery.
+    pub(super) fn set_deadline(&mut self, seq: u64, deadline_ns: u64) {
+        let Some(unacked) = self.unacked.get_mut(&seq) else {
+            return;
+        };
+        unacked.deadline_ns = deadline_ns;
+        if std::mem::take(&mut unacked.queued) {
+            self.queued -= 1;
+        }
+        self.deadlines.push(Reverse((deadline_ns, seq)));
+        if self.deadlines.len() > 2 * self.unacked.len() + MAX_STALE_DEADLINES {
+            self.deadlines = self
+                .unacked
+                .iter()
+                .filter(|(_, unacked)| !unacked.queued)
+                .map(|(&seq, unacked)| Reverse((unacked.deadline_ns, seq)))
+                .collect();
+        }
+    }
+
+    /// Recomputes each deadline as `moved(delivery count, old deadline)`, except for messages that are already due for
+    /// redelivery.
+    pub(super) fn move_deadlines(&mut self, moved: impl Fn(u64, u64) -> u64) {
+        let unqueued = self.unacked.iter().filter(|(_, unacked)| !unacked.queued);
+        let deadlines: Vec<_> = unqueued
+            .map(|(&seq, unacked)| (seq, moved(unacked.count, unacked.deadline_ns)))
+            .collect();
+        for (seq, deadline_ns) in deadlines {
+            self.set_deadline(seq, deadline_ns);
+        }
+    }
+
+    pub(super) fn remove(&mut self, seq: u64) -> Option<Unacked> {
+        let unacked = self.unacked.remove(&seq)?;
+        if let Some(queue) = self.ordered_queue.as_mut().filter(|_| unacked.in_queue) {
+            queue.remove(&seq);
+        }
+        self.on_removed(&unacked);
+        Some(unacked)
+    }
+
+    /// Removes the messages in `range`, and returns their sequences in ascending order.
+    pub(super) fn remove_range(&mut self, range: RangeInclusive<u64>) -> Vec<u64> {
+        let removed: Vec<u64> = self.unacked.range(range).map(|(&seq, _)| seq).collect();
+        for &seq in &removed {
+            self.remove(seq);
+        }
+        removed
+    }
+
+    fn on_removed(&mut self, unacked: &Unacked) {
+        self.redelivered -= usize::from(unacked.count > 1);
+        self.queued -= usize::from(unacked.queued);
+        if self.unacked.is_empty() {
+            self.deadlines.clear();
+            self.redelivery_queue.clear();
+            self.ordered_queue.iter_mut().for_each(BTreeSet::clear);
+        }
+    }
+
+    /// Queues a message for redelivery as soon as possible.
+    pub(super) fn queue(&mut self, seq: u64) {
+        if let Some(unacked) = self.unacked.get_mut(&seq)
+            && !std::mem::replace(&mut unacked.queued, true)
+        {
+            self.queued += 1;
+            if !std::mem::replace(&mut unacked.in_queue, true) {
+                match &mut self.ordered_queue {
+                    Some(ordered) => drop(ordered.insert(seq)),
+                    None => self.redelivery_queue.push_back(seq),
+                }
+            }
+        }
+    }
+
+    /// Pops the next message that is due for redelivery. It still counts as queued until it is delivered.
+    pub(super) fn next_queued(&mut self) -> Option<(u64, Unacked)> {
+        while let Some(seq) = self.pop_queue() {
+            if let Some(unacked) = self.unacked.get_mut(&seq) {
+                unacked.in_queue = false;
+                if unacked.queued {
+                    return Some((seq, *unacked));
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the next message that is due for redelivery, without popping it.
+    pub(super) fn first_queued(&mut self) -> Option<(u64, Unacked)> {
+        let first = self.next_queued()?;
+        self.put_back(first.0);
+        Some(first)
+    }
+
+    fn pop_queue(&mut self) -> Option<u64> {
+        match &mut self.ordered_queue {
+            Some(queue) => queue.pop_first(),
+            None => self.redelivery_queue.pop_front(),
+        }
+    }
+
+    /// Returns a message from [`next_queued`](PendingAcks::next_queued) to the front of the queue, because it was not delivered.
+    pub(super) fn put_back(&mut self, seq: u64) {
+        if let Some(unacked) = self.unacked.get_mut(&seq)
+            && !std::mem::replace(&mut unacked.in_queue, true)
+        {
+            match &mut self.ordered_queue {
+                Some(queue) => drop(queue.insert(seq)),
+                None => self.redelivery_queue.push_front(seq),
+            }
+        }
+    }
+
+    /// Returns the messages whose ack wait has ended at `now_ns`, in ascending order. The caller must queue, defer or remove
+    /// each.
+    pub(super) fn expired(&mut self, now_ns: u64) -> Vec<u64> {
+        let mut expired = Vec::new();
+        while let Some(&Reverse((deadline_ns, seq))) = self.deadlines.peek() {
+            if deadline_ns > now_ns {
+                break;
+            }
+            self.deadlines.pop();
+            if self.is_current(seq, deadline_ns) {
+                expired.push(seq);
+            }
+        }
+        expired.sort_unstable();
+        expired.dedup();
+        expired
+    }
+
+    /// The earliest ack deadline.
+    pub(super) fn next_deadline(&mut self) -> Option<u64> {
+        while let Some(&Reverse((deadline_ns, seq))) = self.deadlines.peek() {
+            if self.is_current(seq, deadline_ns) {
+                return Some(deadline_ns);
+            }
+            self.deadlines.pop();
+        }
+        None
+    }
+
+    /// The latest ack deadline.
+    pub(super) fn last_deadline(&self) -> Option<u64> {
+        self.unacked.values().map(|unacked| unacked.deadline_ns).max()
+    }
+
+    fn is_current(&self, seq: u64, deadline_ns: u64) -> bool {
+        self.unacked
+            .get(&seq)
+            .is_some_and(|unacked| unacked.deadline_ns == deadline_ns && !unacked.queued)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unacknowledged_message_expires_once() {
+        let mut pending = PendingAcks::default();
+        pending.delivered(1, 1, 1, 100);
+        pending.delivered(2, 2, 1, 101);
+        assert_eq!(pending.next_deadline(), Some(100));
+        assert_eq!(pending.expired(100), [1]);
+        pending.queue(1);
+        assert!(pending.expired(100).is_empty());
+        assert_eq!(pending.next_deadline(), Some(101));
+    }
+
+    #[test]
+    fn a_later_deadline_replaces_the_earlier() {
+        let mut pending = PendingAcks::default();
+        pending.delivered(1, 1, 1, 100);
+        pending.set_deadline(1, 200);
+        assert!(pending.expired(150).is_empty());
+        assert_eq!(pending.expired(200), [1]);
+    }
+
+    #[test]
+    fn an_acknowledged_message_is_not_delivered_again() {
+        let mut pending = PendingAcks::default();
+        pending.delivered(1, 1, 1, 100);
+        pending.delivered(2, 2, 1, 100);
+        pending.queue(1);
+        pending.queue(2);
+        assert!(pending.remove(1).is_some());
+        assert_eq!(pending.next_queued().map(|(seq, _)| seq), Some(2));
+        assert_eq!(pending.queued(), 1);
+        pending.delivered(2, 3, 2, 300);
+        assert_eq!((pending.queued(), pending.redelivered()), (0, 1));
+        assert_eq!(pending.get(2).map(|unacked| unacked.consumer_seq), Some(2));
+    }
+
+    #[test]
+    fn a_queued_message_that_gets_a_delay_waits_for_it() {
+        let mut pending = PendingAcks::default();
+        pending.delivered(1, 1, 1, 100);
+        pending.queue(1);
+        pending.set_deadline(1, 500);
+        assert_eq!(pending.next_queued(), None);
+        assert_eq!(pending.expired(500), [1]);
+    }
+
+    #[test]
+    fn a_message_is_queued_only_once() {
+        let mut pending = PendingAcks::default();
+        pending.delivered(1, 1, 1, 100);
+        for _ in 0..3 {
+            pending.queue(1);
+            pending.set_deadline(1, 500);
+        }
+        pending.queue(1);
+        assert_eq!(pending.redelivery_queue.len(), 1);
+        assert_eq!(pending.next_queued().map(|(seq, _)| seq), Some(1));
+        assert_eq!(pending.next_queued(), None);
+        pending.put_back(1);
+        pending.put_back(1);
+        assert_eq!(pending.next_queued().map(|(seq, _)| seq), Some(1));
+        assert_eq!(pending.next_queued(), None);
+    }
+
+    #[test]
+    fn requeued_messages_keep_stream_order() {
+        let mut pending = PendingAcks::default();
+        pending.keep_order();
+        (1..=4).for_each(|seq| pending.delivered(seq, seq, 1, 100));
+        [3, 1, 4].into_iter().for_each(|seq| pending.queue(seq));
+        assert_eq!(pending.next_queued().map(|(seq, _)| seq), Some(1));
+        pending.put_back(1);
+        pending.queue(2);
+        let order: Vec<u64> = std::iter::from_fn(|| pending.next_queued().map(|(seq, _)| seq)).collect();
+        assert_eq!(order, [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn stale_deadlines_do_not_accumulate() {
+        let mut pending = PendingAcks::default();
+        pending.delivered(1, 1, 1, u64::MAX);
+        for seq in 2..100_000 {
+            pending.delivered(seq, seq, 1, 1_000_000 + seq);
+            pending.remove(seq);
+        }
+        assert!(pending.deadlines.len() <= MAX_STALE_DEADLINES + 3);
+    }
+}

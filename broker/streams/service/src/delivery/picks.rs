@@ -1,0 +1,433 @@
+//! Selects the messages for a consumer's next delivery batch (slice), and counts its backlog.
+
+use super::consumer::Consumer;
+use super::input::ConsumerKey;
+use super::{ConsumerEngine, priorities};
+use crate::machine::{CacheMiss, Position, StreamState, View};
+use mainstem_storage::StorageError;
+
+/// Maximum messages in one delivery batch (slice).
+pub(super) const MAX_SLICE_MESSAGES: usize = 256;
+
+/// Approximate maximum size of one delivery batch (slice).
+const MAX_SLICE_BYTES: u64 = 256 << 10;
+
+/// Number of stream sequences that are reserved ahead of delivery.
+const RESERVE_AHEAD: u64 = 2048;
+
+/// A message selected for delivery.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pick {
+    pub(super) position: Position,
+    /// Delivery count, including this delivery.
+    pub(super) count: u64,
+    /// Whether the message is new to this consumer's runtime state, as opposed to pending and requeued.
+    pub(super) is_new: bool,
+    /// Number of messages that remain for the consumer after this one.
+    pub(super) pending: u64,
+}
+
+/// The reason that a slice contains no more messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StopReason {
+    /// No more messages are available.
+    End,
+    /// The slice reached its limit; more messages may be available.
+    SliceFull,
+    /// Delivery is blocked by `max_ack_pending`, by the replay pace, or because no waiting request may get the next message.
+    Blocked,
+    /// Sequences up to this one must be reserved first.
+    NeedsReservation(u64),
+    /// The next messages must be read from disk or decompressed first.
+    NeedsRead,
+}
+
+/// The messages selected for a consumer's next slice.
+#[derive(Debug)]
+pub(super) struct Picks {
+    pub(super) list: Vec<Pick>,
+    pub(super) stop: StopReason,
+    /// Number of new messages that were dropped from `list` and left for the next slice.
+    pub(super) deferred_count: u64,
+    /// Log entries that must be read from disk for the messages left for the next slice.
+    pub(super) unread: Vec<u64>,
+    /// The next message and its entry, if a reader thread has to decompress it.
+    pub(super) compressed: Option<(Position, bytes::Bytes)>,
+    /// Sequence and delivery count of messages that reached the delivery limit.
+    pub(super) exhausted: Vec<(u64, u64)>,
+    /// Pending messages that were removed from the stream.
+    pub(super) deleted: Vec<u64>,
+}
+
+impl Picks {
+    pub(super) fn is_full(&self, limit: usize, bytes: u64) -> bool {
+        self.list.len() >= limit || bytes >= MAX_SLICE_BYTES
+    }
+}
+
+impl ConsumerEngine {
+    /// Returns the cache miss to load before the consumer's backlog can be counted, with the bytes to read ahead, if there is
+    /// one.
+    pub(super) fn backlog_cache_miss(&mut self, key: ConsumerKey) -> Option<(CacheMiss, usize)> {
+        let consumer = self.consumers.get_mut(&key)?;
+        let (_, missed) = self
+            .parts
+            .machine
+            .read_cached(|view| count_undelivered(view, consumer));
+        let missed = missed?;
+        let ahead_bytes = consumer.misses.get_or_insert_default().record(&missed)?;
+        Some((missed, ahead_bytes))
+    }
+
+    /// Number of messages ready for the consumer, including redeliveries.
+    pub(super) fn ready_count(&mut self, key: ConsumerKey) -> u64 {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return 0;
+        };
+        let queued = consumer.pending.queued() as u64;
+        let pending = self.parts.machine.with(|view| count_undelivered(view, consumer));
+        pending.unwrap_or(0) + queued
+    }
+}
+
+/// Selects up to `wanted` messages, redeliveries first. Stops once they total `max_bytes` or fill a slice.
+pub(super) fn collect(
+    view: &mut View,
+    consumer: &mut Consumer,
+    wanted: u64,
+    max_bytes: u64,
+) -> Result<Picks, StorageError> {
+    let limit = MAX_SLICE_MESSAGES.min(usize::try_from(wanted).unwrap_or(MAX_SLICE_MESSAGES));
+    let mut picks = Picks {
+        list: Vec::new(),
+        stop: StopReason::SliceFull,
+        deferred_count: 0,
+        unread: Vec::new(),
+        compressed: None,
+        exhausted: Vec::new(),
+        deleted: Vec::new(),
+    };
+    match fill(view, consumer, &mut picks, limit, max_bytes) {
+        Ok(()) => Ok(picks),
+        Err(error) => {
+            consumer.put_back(&picks.list);
+            let exhausted = picks.exhausted.iter().map(|&(seq, _)| seq);
+            exhausted
+                .chain(picks.deleted)
+                .for_each(|seq| consumer.pending.put_back(seq));
+            Err(error)
+        }
+    }
+}
+
+fn fill(
+    view: &mut View,
+    consumer: &mut Consumer,
+    picks: &mut Picks,
+    limit: usize,
+    max_bytes: u64,
+) -> Result<(), StorageError> {
+    let mut bytes = MAX_SLICE_BYTES.saturating_sub(max_bytes);
+    if consumer.priorities.is_some() {
+        return priorities::fill(view, consumer, picks, limit, bytes);
+    }
+    pick_redeliveries(view, consumer, picks, limit, &mut bytes)?;
+    let cursor = pick_new_messages(view, consumer, picks, limit, &mut bytes)?;
+    let mut pending = count_pending(view, consumer, &cursor)?;
+    // In a queue, requeued messages count too.
+    let is_queue = consumer.owners.is_some();
+    if is_queue {
+        let picked = picks.list.iter().filter(|pick| !pick.is_new).count();
+        pending += consumer.pending.queued().saturating_sub(picked) as u64;
+    }
+    for pick in picks.list.iter_mut().rev() {
+        pick.pending = pending;
+        pending += u64::from(pick.is_new || is_queue);
+    }
+    Ok(())
+}
+
+fn pick_redeliveries(
+    view: &mut View,
+    consumer: &mut Consumer,
+    picks: &mut Picks,
+    limit: usize,
+    bytes: &mut u64,
+) -> Result<(), StorageError> {
+    while !picks.is_full(limit, *bytes) {
+        let Some((seq, unacked)) = consumer.pending.next_queued() else {
+            break;
+        };
+        if consumer.max_deliver().is_some_and(|max| unacked.count >= max) {
+            picks.exhausted.push((seq, unacked.count));
+            continue;
+        }
+        let position = view
+            .position(consumer.key.0, seq)
+            .inspect_err(|_| consumer.pending.put_back(seq))?;
+        match position {
+            Some(position) => {
+                *bytes += u64::from(position.size);
+                picks.list.push(Pick {
+                    position,
+                    count: unacked.count + 1,
+                    is_new: false,
+                    pending: 0,
+                });
+            }
+            None => picks.deleted.push(seq),
+        }
+    }
+    Ok(())
+}
+
+/// Selects undelivered messages: first the last-per-subject list, then the rest of the stream.
+fn pick_new_messages(
+    view: &mut View,
+    consumer: &Consumer,
+    picks: &mut Picks,
+    limit: usize,
+    bytes: &mut u64,
+) -> Result<PickCursor, StorageError> {
+    let mut cursor = PickCursor {
+        next_seq: consumer.next_seq,
+        listed: 0,
+        matched: 0,
+    };
+    let mut capacity = consumer.ack_capacity();
+    let stable_seq = view.stable_seq(consumer.key.0);
+    while let Some(&seq) = consumer.last_per_subject.get(cursor.listed) {
+        if picks.is_full(limit, *bytes) {
+            return Ok(cursor);
+        }
+        if seq > stable_seq {
+            picks.stop = StopReason::End;
+            return Ok(cursor);
+        }
+        // A message without a position has been removed since the list was built.
+        if let Some(position) = view.position(consumer.key.0, seq)?
+            && !try_pick(consumer, picks, &position, &mut capacity, bytes)
+        {
+            return Ok(cursor);
+        }
+        cursor.listed += 1;
+    }
+    let wanted = limit.saturating_sub(picks.list.len()).min(capacity.max(1));
+    let mut positions = Vec::with_capacity(wanted);
+    view.next_matches(
+        consumer.key.0,
+        &consumer.filters,
+        cursor.next_seq,
+        wanted,
+        &mut positions,
+    )?;
+    positions.truncate(positions.partition_point(|position| position.seq <= stable_seq));
+    let all = positions.len();
+    for position in positions {
+        if picks.is_full(limit, *bytes) || !try_pick(consumer, picks, &position, &mut capacity, bytes) {
+            return Ok(cursor);
+        }
+        cursor.next_seq = position.seq + 1;
+        cursor.matched += 1;
+    }
+    if all < wanted {
+        picks.stop = StopReason::End;
+    }
+    Ok(cursor)
+}
+
+/// The consumer's position after the selected messages.
+struct PickCursor {
+    /// Stream sequence at which the next slice begins.
+    next_seq: u64,
+    /// Number of entries consumed from the last-per-subject list.
+    listed: usize,
+    /// Number of other messages consumed.
+    matched: u64,
+}
+
+/// Selects an undelivered message. Returns `false` if it must wait, with the reason in [`Picks::stop`].
+pub(super) fn try_pick(
+    consumer: &Consumer,
+    picks: &mut Picks,
+    position: &Position,
+    capacity: &mut usize,
+    bytes: &mut u64,
+) -> bool {
+    if *capacity == 0 {
+        picks.stop = StopReason::Blocked;
+        return false;
+    }
+    if consumer.takes_acks() && position.seq > consumer.reserved {
+        picks.stop = StopReason::NeedsReservation(position.seq);
+        return false;
+    }
+    let count = if position.seq <= consumer.maybe_delivered_seq {
+        2
+    } else {
+        1
+    };
+    if consumer.max_deliver().is_some_and(|max| count > max) {
+        picks.exhausted.push((position.seq, count - 1));
+        return true;
+    }
+    *bytes += u64::from(position.size);
+    *capacity = capacity.saturating_sub(1);
+    picks.list.push(Pick {
+        position: *position,
+        count,
+        is_new: true,
+        pending: 0,
+    });
+    true
+}
+
+/// Cached count of the matching messages from `next_seq` on. Valid until one of them is removed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CachedCount {
+    next_seq: u64,
+    /// The stream's last sequence at the time of the count.
+    last_seq: u64,
+    /// The stream's number of interior deletions at the time of the count.
+    removals: u64,
+    count: u64,
+}
+
+impl CachedCount {
+    /// Whether none of the counted messages has been removed.
+    fn is_valid(&self, stream: &StreamState) -> bool {
+        if stream.first_seq > self.next_seq {
+            return false;
+        }
+        let cached = self.next_seq..=self.last_seq;
+        let since = stream.interior_deletion_count().checked_sub(self.removals);
+        let removed = since.and_then(|count| stream.recent_interior_deletions(count));
+        self.count == 0 || removed.is_some_and(|mut removed| !removed.any(|seq| cached.contains(&seq)))
+    }
+}
+
+/// Counts the messages that remain after `cursor`: later matches, and the rest of the last-per-subject list.
+fn count_pending(view: &mut View, consumer: &mut Consumer, cursor: &PickCursor) -> Result<u64, StorageError> {
+    let listed = consumer.last_per_subject.len().saturating_sub(cursor.listed) as u64;
+    let (id, next_seq) = (consumer.key.0, cursor.next_seq);
+    let Some(stream) = view.stream(id) else {
+        return Ok(listed);
+    };
+    let (last_seq, removals) = (stream.last_seq, stream.interior_deletion_count());
+    let is_valid = |cached: &CachedCount| cached.next_seq == consumer.next_seq && cached.is_valid(stream);
+    let known = match consumer.cached_count.filter(is_valid) {
+        Some(cached) => {
+            extend_count(view, consumer, &cached, last_seq)?.map(|count| count.saturating_sub(cursor.matched))
+        }
+        None => None,
+    };
+    let count = match known {
+        Some(count) => count,
+        None => view.count_from(id, &consumer.filters, next_seq)?,
+    };
+    consumer.cached_count = Some(CachedCount {
+        next_seq,
+        last_seq,
+        removals,
+        count,
+    });
+    Ok(listed + count)
+}
+
+/// Adds the messages stored since to a cached count. `None` if there are too many to scan.
+fn extend_count(
+    view: &mut View,
+    consumer: &Consumer,
+    cached: &CachedCount,
+    last_seq: u64,
+) -> Result<Option<u64>, StorageError> {
+    if last_seq == cached.last_seq {
+        return Ok(Some(cached.count));
+    }
+    let from = cached.next_seq.max(cached.last_seq + 1);
+    let new = match view.count_if_cheap(consumer.key.0, &consumer.filters, from)? {
+        Some(new) => new,
+        None => {
+            let mut new = Vec::new();
+            view.next_matches(
+                consumer.key.0,
+                &consumer.filters,
+                from,
+                MAX_SLICE_MESSAGES,
+                &mut new,
+            )?;
+            if new.len() >= MAX_SLICE_MESSAGES {
+                return Ok(None);
+            }
+            new.len() as u64
+        }
+    };
+    Ok(Some(cached.count + new))
+}
+
+/// Counts all messages that the consumer has not delivered yet.
+pub(super) fn count_undelivered(view: &mut View, consumer: &mut Consumer) -> Result<u64, StorageError> {
+    if let Some(priorities) = &consumer.priorities {
+        return priorities.count(view, (consumer.key.0, &consumer.pending));
+    }
+    let cursor = PickCursor {
+        next_seq: consumer.next_seq,
+        listed: 0,
+        matched: 0,
+    };
+    count_pending(view, consumer, &cursor)
+}
+
+impl Consumer {
+    /// Returns the sequence to reserve up to, if a new reservation is due. `needed` is the sequence that a delivery is waiting
+    /// for.
+    pub(super) fn next_reservation(&self, needed: Option<u64>) -> Option<u64> {
+        let up_to = match needed {
+            // With a limit of one delivery, a failover loses messages that were reserved but not delivered, so reserve only what
+            // is requested.
+            _ if self.max_deliver() == Some(1) => needed? + self.demand().0.clamp(1, RESERVE_AHEAD / 32) - 1,
+            Some(seq) => seq + RESERVE_AHEAD,
+            None if self.takes_acks() && self.next_seq + RESERVE_AHEAD / 2 > self.requested_reservation => {
+                self.next_seq + RESERVE_AHEAD
+            }
+            None => return None,
+        };
+        Some(up_to).filter(|&up_to| up_to > self.requested_reservation)
+    }
+
+    /// Corrects the cached count for new messages that were selected but then left for the next slice.
+    pub(super) fn adjust_cached_count(&mut self, picks: &Picks) {
+        let last = picks.list.iter().rev().find(|pick| pick.is_new);
+        let is_next = last.is_none_or(|last| last.position.seq + 1 == self.next_seq);
+        match &mut self.cached_count {
+            Some(cached) if is_next && self.last_per_subject.is_empty() => {
+                cached.next_seq = self.next_seq;
+                cached.count += picks.deferred_count;
+            }
+            cached => *cached = None,
+        }
+    }
+
+    /// Releases the unused part of the reservation, so that the next leader does not treat it as delivered. Sequences that a
+    /// previous leader may have delivered stay reserved. Returns whether anything was released.
+    pub(super) fn release_reservation(&mut self) -> bool {
+        if self.priorities.is_some() && self.maybe_delivered_seq > 0 {
+            // Messages that a previous leader may have delivered still wait behind others of higher priority.
+            return false;
+        }
+        let delivered = self.delivered.stream.max(self.maybe_delivered_seq);
+        // Include reservations that are not committed or proposed yet.
+        let reserved = self
+            .reserved
+            .max(self.requested_reservation)
+            .max(self.delta.reserve);
+        let releases = self.takes_acks() && reserved > delivered;
+        if releases {
+            self.reserved = delivered;
+            self.requested_reservation = self.reserved;
+            self.delta.reserve = 0;
+            self.delta.position_changed = true;
+        }
+        releases
+    }
+}

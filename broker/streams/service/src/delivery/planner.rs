@@ -1,0 +1,247 @@
+//! Turns a stream's due deadlines into commands. It reads the disk, so it runs on a reader thread.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_core::subject::is_valid_literal;
+use mainstem_record::{Native, Record, headers};
+use mainstem_storage::StorageError;
+
+use crate::command::{Timed, TimedAction};
+use crate::config::StreamConfig;
+use crate::error::Error;
+use crate::events::StreamEvents;
+use crate::from_storage;
+use crate::handle::StreamRef;
+use crate::machine::{Commands, Due, GroupMachine, Position, View};
+use crate::timed::{self, Directive, Pattern, SECOND_NS};
+use crate::unpack::{EntryRecord, find};
+
+const PROPOSAL_BYTES: usize = 64 << 10;
+/// Retry delay for a schedule that fails to fire.
+const POSTPONE_NS: u64 = 10 * SECOND_NS;
+
+#[derive(Default)]
+pub(super) struct Proposal {
+    pub(super) commands: Commands,
+    pub(super) has_more: bool,
+}
+
+impl Proposal {
+    fn is_full(&mut self) -> bool {
+        let is_full = self.commands.bytes.len() >= PROPOSAL_BYTES;
+        self.has_more |= is_full;
+        is_full
+    }
+}
+
+pub(super) struct Planner {
+    pub(super) machine: Arc<GroupMachine>,
+    pub(super) events: Arc<dyn StreamEvents>,
+    pub(super) stream: StreamRef,
+    pub(super) config: Arc<StreamConfig>,
+    pub(super) now_ns: u64,
+    /// The log entry that was read last.
+    pub(super) entry: Option<(u64, Bytes)>,
+}
+
+/// A log entry, and the ordinal of a record in it.
+struct LoadedRecord(Bytes, usize);
+
+impl LoadedRecord {
+    /// The message, or `None` for a Kafka batch.
+    fn native(&self) -> Option<Native<'_>> {
+        match find(&self.0, self.1) {
+            Ok(EntryRecord::Message(native)) => Some(native),
+            _ => None,
+        }
+    }
+}
+
+impl Planner {
+    /// Builds two proposals: one for expiries and one for schedule firings.
+    pub(super) fn plan(mut self) -> Result<(Proposal, Proposal), StorageError> {
+        let due = self
+            .machine
+            .lookup(|view| view.due(self.stream.id(), self.now_ns))?;
+        Ok((self.expiry(&due)?, self.firings(&due)))
+    }
+
+    fn push(&self, proposal: &mut Proposal, seq: u64, action: TimedAction, message: Option<Native<'_>>) {
+        proposal.commands.push(|out| {
+            Timed {
+                seq,
+                action,
+                record: message.map(Record::Native),
+            }
+            .encode(self.stream.id(), out)
+        });
+    }
+
+    fn expiry(&mut self, due: &Due) -> Result<Proposal, StorageError> {
+        let (id, marker_ttl_s) = (self.stream.id(), self.config.marker_ttl_s());
+        let mut proposal = Proposal {
+            has_more: due.expires_more,
+            ..Proposal::default()
+        };
+        if let Some(seq) = due.backlog {
+            self.push(&mut proposal, seq, TimedAction::Index, None);
+        }
+        let headers = &timed::marker_headers(marker_ttl_s);
+        for &seq in &due.expired {
+            // Only `apply` knows whether the subject becomes empty, so each message gets a marker.
+            let loaded = if marker_ttl_s > 0 {
+                self.load(|view| view.position(id, seq))?
+            } else {
+                None
+            };
+            let message = loaded
+                .as_ref()
+                .and_then(LoadedRecord::native)
+                .filter(|message| !timed::is_marker(message.headers));
+            let marker = message.map(|message| Native {
+                subject: message.subject,
+                headers,
+                ..Native::default()
+            });
+            self.push(&mut proposal, seq, TimedAction::Expire, marker);
+            if proposal.is_full() {
+                break;
+            }
+        }
+        Ok(proposal)
+    }
+
+    fn firings(&mut self, due: &Due) -> Proposal {
+        let (mut proposal, mut failure) = (Proposal::default(), None);
+        for &(due_ns, seq) in &due.schedules {
+            if let Err(error) = self.fire(&mut proposal, seq, due_ns) {
+                failure = Some((seq, error));
+                self.push(
+                    &mut proposal,
+                    seq,
+                    TimedAction::Fire {
+                        due_ns,
+                        next_ns: self.now_ns + POSTPONE_NS,
+                        rolls_up: false,
+                    },
+                    None,
+                );
+            }
+            if proposal.is_full() {
+                break;
+            }
+        }
+        if let Some((seq, error)) = failure {
+            tracing::warn!(account = ?self.stream.account(), stream = ?self.stream.name(), seq, %error, "message schedule is postponed");
+        }
+        proposal
+    }
+
+    fn fire(&mut self, proposal: &mut Proposal, seq: u64, due_ns: u64) -> Result<(), Error> {
+        let id = self.stream.id();
+        let Some(loaded) = self.load(|view| view.position(id, seq)).map_err(from_storage)? else {
+            self.push(
+                proposal,
+                seq,
+                TimedAction::Fire {
+                    due_ns,
+                    next_ns: 0,
+                    rolls_up: false,
+                },
+                None,
+            );
+            return Ok(());
+        };
+        let schedule = loaded.native().ok_or(Error::BadRequest)?;
+        let header = |name: &str| headers::value(schedule.headers, name);
+        // Validate again, since a restored archive may contain invalid schedules.
+        let target = header(timed::TARGET)
+            .filter(|target| timed::is_subject(target) && is_valid_literal(schedule.subject));
+        let (Some(directive), Some(pattern), Some(target)) = (
+            Directive::decode(schedule.properties),
+            Pattern::from_headers(schedule.headers)?,
+            target,
+        ) else {
+            return Err(Error::BadRequest);
+        };
+        if !directive.owner.is_empty()
+            && !self
+                .events
+                .may_fire(self.stream.account(), directive.owner, schedule.headers)
+        {
+            return Err(Error::api(
+                403,
+                10003,
+                format!(
+                    "its publisher {:?} is denied the target or the source",
+                    directive.owner
+                ),
+            ));
+        }
+        let source = match header(timed::SOURCE) {
+            Some(subject) => self
+                .load(|view| view.last_of_subject(id, subject))
+                .map_err(from_storage)?,
+            None => None,
+        };
+        let content = source.as_ref().and_then(LoadedRecord::native).unwrap_or(schedule);
+        let (next_ns, next) = pattern.repeat(due_ns, self.now_ns).unzip();
+        let headers = &timed::fired_headers(
+            &self.config,
+            (schedule.subject, schedule.headers),
+            content.headers,
+            next.as_deref(),
+        );
+        let transform = self
+            .config
+            .subject_transform
+            .as_ref()
+            .filter(|_| self.stream.transforms());
+        let transformed = transform.and_then(|transform| transform.apply(target));
+        let message = Native {
+            subject: transformed.as_deref().unwrap_or(target),
+            headers,
+            properties: b"",
+            ..content
+        };
+        let action = TimedAction::Fire {
+            due_ns,
+            next_ns: next_ns.unwrap_or(0),
+            rolls_up: header(timed::SCHEDULE_ROLLUP).is_some(),
+        };
+        self.push(proposal, seq, action, Some(message));
+        Ok(())
+    }
+
+    /// Locates and reads a message. Locates it again if its log entry is removed during the read.
+    fn load(
+        &mut self,
+        locate: impl Fn(&mut View) -> Result<Option<Position>, StorageError>,
+    ) -> Result<Option<LoadedRecord>, StorageError> {
+        let mut failed = None;
+        while let Some(position) = self.machine.lookup(&locate)? {
+            match self.read(&position) {
+                Ok(loaded) => return Ok(Some(loaded)),
+                Err(error) if failed == Some(position) => return Err(error),
+                Err(_) => failed = Some(position),
+            }
+        }
+        Ok(None)
+    }
+
+    fn read(&mut self, &Position { index, ordinal, .. }: &Position) -> Result<LoadedRecord, StorageError> {
+        let entry = match self.entry.take() {
+            Some((cached, entry)) if cached == index => entry,
+            _ => self.machine.entry(index)?,
+        };
+        if matches!(find(&entry, ordinal as usize)?, EntryRecord::Omitted) {
+            return Err(StorageError::Missing {
+                group: self.machine.group().0,
+                index,
+            });
+        }
+        self.entry = Some((index, entry.clone()));
+        Ok(LoadedRecord(entry, ordinal as usize))
+    }
+}

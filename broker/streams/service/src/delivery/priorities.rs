@@ -1,0 +1,236 @@
+//! Priority queues: higher priorities are delivered first, in FIFO order within each.
+//!
+//! Each priority has its own subjects, so the subject index finds its next message however many others there are. Requeued
+//! messages are found in the same way, in their original positions. This state is not persisted.
+//!
+//! A queue that is read with [selectors](super::selectors) also delivers out of order, and uses this code even if it has only
+//! one priority.
+
+use std::collections::BTreeSet;
+
+use mainstem_storage::StorageError;
+
+use super::consumer::Consumer;
+use super::pending::PendingAcks;
+use super::picks::{Pick, Picks, StopReason, try_pick};
+use super::selectors::SelectorBacklogs;
+use crate::command::StreamId;
+use crate::config::StreamConfig;
+use crate::events::{Selector, StreamEvents};
+use crate::machine::{Position, View};
+use crate::matching::Filters;
+
+/// A queue's priority levels, and its readers' scan positions in them.
+#[derive(Debug, Default)]
+pub(super) struct Priorities {
+    /// Subject filters of each priority except the lowest, highest first. The lowest has all remaining messages.
+    filters: Vec<Filters>,
+    /// The backlog being served: that of the readers without a selector, unless another is swapped in.
+    pub(super) backlog: Backlog,
+    /// The backlogs of readers with selectors. `None` until the first such reader.
+    pub(super) selector_backlogs: Option<SelectorBacklogs>,
+    /// Settled messages that may still be in the stream.
+    settled: BTreeSet<u64>,
+}
+
+/// The ready messages as seen by one reader with a selector, or by all readers without one.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// `None` accepts all messages.
+    pub(super) selector: Option<Selector>,
+    /// For each priority, the sequence below which no message is ready for these readers. Empty if unknown.
+    next_seqs: Vec<u64>,
+    /// Messages of the last slice that these readers skipped.
+    declined: BTreeSet<u64>,
+}
+
+impl Backlog {
+    pub(super) fn new(selector: Option<Selector>) -> Self {
+        Self {
+            selector,
+            ..Self::default()
+        }
+    }
+
+    /// Whether messages up to `last_seq` may still be ready for these readers.
+    pub(super) fn is_behind(&self, last_seq: u64) -> bool {
+        self.next_seqs.iter().min().is_none_or(|&next| next <= last_seq)
+    }
+}
+
+impl Priorities {
+    /// Returns `None` if the stream has no priorities.
+    pub(super) fn for_stream(events: &dyn StreamEvents, config: &StreamConfig) -> Option<Box<Self>> {
+        let filters = events.priority_subjects(config);
+        (!filters.is_empty()).then(|| {
+            Box::new(Self {
+                filters: filters.iter().map(|subject| Filters::new([&**subject])).collect(),
+                ..Self::default()
+            })
+        })
+    }
+
+    /// Adopts the priorities of a reconfigured stream, and resets all scan positions.
+    pub(super) fn replace(&mut self, new: Self) {
+        self.filters = new.filters;
+        self.backlogs().for_each(|backlog| backlog.next_seqs.clear());
+    }
+
+    fn backlogs(&mut self) -> impl Iterator<Item = &mut Backlog> {
+        let selected = self
+            .selector_backlogs
+            .iter_mut()
+            .flat_map(SelectorBacklogs::values_mut);
+        selected.chain([&mut self.backlog])
+    }
+
+    /// Returns up to `max` ready messages in delivery order.
+    pub(super) fn next(
+        &mut self,
+        view: &mut View,
+        (stream, pending): (StreamId, &PendingAcks),
+        max: usize,
+    ) -> Result<Vec<Position>, StorageError> {
+        let last_seq = view.stream(stream).map_or(0, |stream| stream.last_seq);
+        let (backlog, all) = (&mut self.backlog, Filters::all());
+        backlog.next_seqs.resize(self.filters.len() + 1, 0);
+        let is_ready = |seq| {
+            !self.settled.contains(&seq)
+                && !backlog.declined.contains(&seq)
+                && pending.get(seq).is_none_or(|unacked| unacked.is_queued())
+        };
+        let (mut next, mut found): (Vec<Position>, Vec<Position>) = (Vec::new(), Vec::new());
+        for (filters, next_seq) in self.filters.iter().chain([&all]).zip(&mut backlog.next_seqs) {
+            let (mut from, before) = (*next_seq, next.len());
+            while from <= last_seq && next.len() < max {
+                let wanted = max - next.len();
+                view.next_matches(stream, filters, from, wanted, &mut found)?;
+                let is_end = found.len() < wanted;
+                from = found.last().map_or(from, |last| last.seq + 1);
+                for position in found.drain(..) {
+                    let is_known = || next[..before].iter().any(|known| known.seq == position.seq);
+                    if is_ready(position.seq) && !is_known() {
+                        next.push(position);
+                    }
+                }
+                if is_end {
+                    from = last_seq + 1;
+                }
+                *next_seq = next.get(before).map_or(from, |first| first.seq);
+            }
+        }
+        backlog.declined.clear();
+        Ok(next)
+    }
+
+    /// Counts the messages that are neither pending nor settled. Requeued messages count as pending.
+    pub(super) fn count(
+        &self,
+        view: &mut View,
+        (stream, pending): (StreamId, &PendingAcks),
+    ) -> Result<u64, StorageError> {
+        let removed = view.missing_seqs(stream, self.settled.iter().copied())?.len();
+        let known = pending.len() + self.settled.len() - removed;
+        let msgs = view.stream(stream).map_or(0, |stream| stream.msgs);
+        Ok(msgs.saturating_sub(known as u64))
+    }
+
+    /// Rewinds all scan positions to a requeued message.
+    pub(super) fn requeue(&mut self, seq: u64) {
+        for next_seq in self.backlogs().flat_map(|backlog| &mut backlog.next_seqs) {
+            *next_seq = seq.min(*next_seq);
+        }
+    }
+
+    /// Records a settled message.
+    pub(super) fn mark_settled(&mut self, seq: u64) {
+        self.settled.insert(seq);
+    }
+
+    pub(super) fn is_settled(&self, seq: u64) -> bool {
+        self.settled.contains(&seq)
+    }
+
+    /// Forgets settled messages whose removal from the stream is committed.
+    pub(super) fn on_removed(&mut self, ranges: &[(u64, u64)]) {
+        for &(first, last) in ranges {
+            match first == last {
+                true => drop(self.settled.remove(&first)),
+                false => self.settled.retain(|seq| !(first..=last).contains(seq)),
+            }
+        }
+    }
+}
+
+/// Selects up to `limit` messages in priority order.
+pub(super) fn fill(
+    view: &mut View,
+    consumer: &mut Consumer,
+    picks: &mut Picks,
+    limit: usize,
+    mut bytes: u64,
+) -> Result<(), StorageError> {
+    let (stream, mut capacity) = (consumer.key.0, consumer.ack_capacity());
+    let Some(priorities) = &mut consumer.priorities else {
+        return Ok(());
+    };
+    let next = priorities.next(view, (stream, &consumer.pending), limit)?;
+    let mut left = priorities.count(view, (stream, &consumer.pending))? + consumer.pending.queued() as u64;
+    if next.len() < limit {
+        picks.stop = StopReason::End;
+    }
+    if next.is_empty() && priorities.backlog.selector.is_none() {
+        // Every message that a previous leader may have delivered has been delivered since.
+        consumer.maybe_delivered_seq = 0;
+    }
+    for position in next {
+        if picks.is_full(limit, bytes) {
+            picks.stop = StopReason::SliceFull;
+            break;
+        }
+        let candidate = consumer.pick(position);
+        if candidate.is_new {
+            if !try_pick(consumer, picks, &position, &mut capacity, &mut bytes) {
+                break;
+            }
+        } else {
+            bytes += u64::from(position.size);
+            picks.list.push(candidate);
+        }
+    }
+    for pick in &mut picks.list {
+        left = left.saturating_sub(1);
+        pick.pending = left;
+    }
+    Ok(())
+}
+
+impl Consumer {
+    /// Number of extra messages to scan beyond the demand: twice as many as the last slice skipped.
+    pub(super) fn lookahead(&self) -> u64 {
+        self.priorities
+            .as_ref()
+            .map_or(0, |priorities| 2 * priorities.backlog.declined.len() as u64)
+    }
+
+    /// Skips a message for the readers being served.
+    pub(super) fn decline(&mut self, pick: &Pick) {
+        if let Some(priorities) = &mut self.priorities {
+            priorities.backlog.declined.insert(pick.position.seq);
+        }
+    }
+
+    /// Builds the [`Pick`] for a ready message, with its delivery count.
+    pub(super) fn pick(&self, position: Position) -> Pick {
+        let unacked = self.pending.get(position.seq);
+        let delivered = unacked.map_or(u64::from(position.seq <= self.maybe_delivered_seq), |unacked| {
+            unacked.count
+        });
+        Pick {
+            position,
+            count: delivered + 1,
+            is_new: unacked.is_none(),
+            pending: 0,
+        }
+    }
+}

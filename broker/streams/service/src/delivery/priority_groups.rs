@@ -1,0 +1,217 @@
+//! Priority groups: choosing which waiting pull request gets the next message.
+//!
+//! A pin is not replicated. After a failover or a stream move, its client gets status 423 and competes again.
+
+use std::sync::Arc;
+
+use super::consumer::Consumer;
+use super::input::ConsumerKey;
+use super::picks::Pick;
+use super::waiting::WaitingPull;
+use super::{ConsumerEngine, EngineParts};
+use crate::config::PriorityPolicy;
+use crate::events::{ConsumerEvent, Status};
+use crate::types::{PinnedClient, PullPriority, PullRequest};
+
+const LOWEST_PRIORITY: i64 = 9;
+
+pub(super) struct Pin {
+    pub(super) client: PinnedClient,
+    group: String,
+    /// Monotonic time of the pinned client's last pull.
+    renewed_ns: u64,
+}
+
+impl Consumer {
+    /// Checks a request against the priority policy. A request of the pinned client renews its pin.
+    pub(super) fn check_priority(&mut self, request: &PullRequest, now_ns: u64) -> Option<Status> {
+        let policy = self.config.priority_policy;
+        let invalid = |reason| Some(Status::BadRequest(reason));
+        let unset = PullPriority::default();
+        let requested = request.priority.as_deref().unwrap_or(&unset);
+        if (requested.min_pending != 0 || requested.min_ack_pending != 0)
+            && policy != PriorityPolicy::Overflow
+        {
+            return invalid("Not a Overflow Priority consumer");
+        }
+        if !requested.pin_id.is_empty() && policy != PriorityPolicy::PinnedClient {
+            return invalid("Not a Pinned Client Priority consumer");
+        }
+        if !(0..=LOWEST_PRIORITY).contains(&requested.priority) {
+            return invalid("Priority must be between 0 and 9");
+        }
+        if policy == PriorityPolicy::None || request.is_bare {
+            return None;
+        }
+        if requested.group.is_empty() {
+            return invalid("Priority Group missing");
+        }
+        if !self
+            .config
+            .priority_groups
+            .iter()
+            .any(|group| **group == *requested.group)
+        {
+            return invalid("Invalid Priority Group");
+        }
+        let pin = self.pin.as_mut().filter(|_| !requested.pin_id.is_empty())?;
+        if *pin.client.id != *requested.pin_id {
+            return Some(Status::PinMismatch);
+        }
+        pin.renewed_ns = now_ns;
+        None
+    }
+
+    /// Computes a request's [`WaitingPull::effective_priority`]. Requests without a group come last, and keep that rank if the
+    /// policy changes.
+    pub(super) fn effective_priority_of(&self, request: &PullRequest) -> i64 {
+        match (self.config.priority_policy, &request.priority) {
+            (PriorityPolicy::Prioritized, Some(requested)) => LOWEST_PRIORITY + 1 - requested.priority,
+            _ => 0,
+        }
+    }
+
+    /// The position of the first waiting request that may get this message.
+    #[inline]
+    pub(super) fn first_eligible(&self, pick: &Pick) -> Option<usize> {
+        let mut requests = self.waiting.requests.iter();
+        match self.config.priority_policy {
+            PriorityPolicy::None | PriorityPolicy::Prioritized => Some(0),
+            PriorityPolicy::PinnedClient => {
+                let pinned = self.pin.as_ref().map(|pin| &*pin.client.id);
+                requests.position(|request| request.pin_id() == pinned)
+            }
+            PriorityPolicy::Overflow => {
+                let (backlog, unacked) = (pick.pending + u64::from(pick.is_new), self.pending.len() as u64);
+                requests.position(|request| {
+                    request
+                        .priority
+                        .as_ref()
+                        .is_none_or(|requested| overflows(requested, backlog, unacked))
+                })
+            }
+        }
+    }
+
+    /// Prepares a delivery: ends the requests that carry an outdated pin, and pins a client if none is. Returns whether it
+    /// pinned one.
+    pub(super) fn offer_pin(&mut self, parts: &EngineParts, now_ns: u64) -> bool {
+        if self.config.priority_policy != PriorityPolicy::PinnedClient {
+            return false;
+        }
+        let pinned = self.pin.as_ref().map(|pin| &*pin.client.id);
+        self.waiting.requests.retain(|request| {
+            let is_stale = request
+                .pin_id()
+                .is_some_and(|id| !id.is_empty() && Some(id) != pinned);
+            if is_stale {
+                let status = Status::PinLost {
+                    messages: request.messages_left,
+                    bytes: request.bytes_left.unwrap_or(0),
+                };
+                parts.events.status(&request.to, &self.handle, &status);
+            }
+            !is_stale
+        });
+        if self.pin.is_some() {
+            return false;
+        }
+        let Some(requested) = self
+            .waiting
+            .requests
+            .iter_mut()
+            .find_map(|request| request.priority.as_mut())
+        else {
+            return false;
+        };
+        let since_ns = parts.clock.wall_ns();
+        requested.pin_id = format!("{since_ns:016X}{:06X}", self.delivered.consumer & 0xff_ffff);
+        self.pin = Some(Box::new(Pin {
+            client: PinnedClient {
+                id: requested.pin_id.as_str().into(),
+                since_ns,
+            },
+            group: requested.group.clone(),
+            renewed_ns: now_ns,
+        }));
+        true
+    }
+
+    pub(super) fn pin_deadline(&self) -> Option<u64> {
+        let timeout_ns = self.config.priority_timeout_ns.unsigned_abs();
+        self.pin
+            .as_ref()
+            .map(|pin| pin.renewed_ns.saturating_add(timeout_ns))
+    }
+}
+
+impl ConsumerEngine {
+    /// Announces a new pin if a message was delivered with it. Otherwise withdraws it, since a client learns its pin only from a
+    /// message.
+    pub(super) fn confirm_or_withdraw_pin(&mut self, key: ConsumerKey, was_delivered: bool) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        if let Some(pin) = consumer.pin.as_ref().filter(|_| was_delivered) {
+            let event = ConsumerEvent::Pinned {
+                group: pin.group.clone(),
+                id: Arc::clone(&pin.client.id),
+            };
+            return event.announce(&*self.parts.events, &consumer.handle);
+        }
+        consumer.pin = None;
+        for requested in consumer
+            .waiting
+            .requests
+            .iter_mut()
+            .filter_map(|request| request.priority.as_mut())
+        {
+            requested.pin_id.clear();
+        }
+        self.make_ready(key);
+    }
+
+    pub(super) fn expire_pin(&mut self, key: ConsumerKey) {
+        if let Some(consumer) = self.consumers.get_mut(&key)
+            && consumer
+                .pin_deadline()
+                .is_some_and(|deadline_ns| deadline_ns <= self.now_ns)
+            && let Some(pin) = consumer.pin.take()
+        {
+            ConsumerEvent::Unpinned {
+                group: pin.group,
+                reason: "timeout",
+            }
+            .announce(&*self.parts.events, &consumer.handle);
+        }
+    }
+
+    pub(crate) fn unpin(&mut self, key: ConsumerKey, group: String) {
+        self.ensure_active(key, false);
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.pin = None;
+            ConsumerEvent::Unpinned {
+                group,
+                reason: "admin",
+            }
+            .announce(&*self.parts.events, &consumer.handle);
+            self.make_ready(key);
+        }
+    }
+}
+
+impl WaitingPull {
+    /// Empty for a client on standby; `None` outside a priority group.
+    fn pin_id(&self) -> Option<&str> {
+        self.priority.as_ref().map(|requested| requested.pin_id.as_str())
+    }
+}
+
+/// Whether a request's overflow thresholds allow delivery. Either threshold is enough, and a request without one is always
+/// served.
+fn overflows(requested: &PullPriority, backlog: u64, unacked: u64) -> bool {
+    let reaches = |count: u64, threshold: i64| threshold > 0 && count >= threshold.unsigned_abs();
+    (requested.min_pending <= 0 && requested.min_ack_pending <= 0)
+        || reaches(backlog, requested.min_pending)
+        || reaches(unacked, requested.min_ack_pending)
+}

@@ -1,0 +1,354 @@
+//! Replicates consumer progress in batches, with one proposal in flight at a time.
+
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::ops::Bound;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::sync::oneshot;
+
+use super::consumer::{Consumer, InfoRequest, ProgressDelta};
+use super::input::ConsumerKey;
+use super::{ConsumerEngine, Timer};
+use crate::command::{Command, Outcome, Progress};
+use crate::error::Error;
+use crate::proposer::ChunkResult;
+
+/// Approximate maximum size of a progress proposal.
+const PROPOSAL_BYTES: usize = 48 << 10;
+
+/// Delay before proposing progress that no client is waiting for.
+const LAZY_PROPOSAL_DELAY_NS: u64 = 250_000_000;
+
+/// Time for which proposals and the affected consumers' deliveries pause after a failed proposal.
+const RETRY_DELAY_NS: u64 = 250_000_000;
+
+/// Maximum acks, and claims, per consumer that are forwarded to the next leader. The rest are lost, and their messages are
+/// redelivered.
+const MAX_FORWARDED_ACKS: usize = 65_536;
+
+/// The progress proposal in flight.
+pub(super) struct Proposal {
+    response: oneshot::Receiver<ChunkResult>,
+    consumers: Vec<ProposedProgress>,
+}
+
+struct ProposedProgress {
+    key: ConsumerKey,
+    account: std::sync::Arc<str>,
+    delta: ProgressDelta,
+    is_reset: bool,
+}
+
+impl ConsumerEngine {
+    /// Sequences that the consumer has acknowledged, but whose acks are not committed yet.
+    pub(super) fn uncommitted_acks(&self, key: ConsumerKey) -> impl Iterator<Item = u64> {
+        let in_flight = self.proposal.iter().flat_map(|proposal| &proposal.consumers);
+        let in_flight = in_flight
+            .filter(move |proposed| proposed.key == key)
+            .map(|proposed| &proposed.delta);
+        let delta = in_flight.chain(self.consumers.get(&key).map(|consumer| &consumer.delta));
+        delta
+            .flat_map(|delta| &delta.acked)
+            .flat_map(|&(first, last)| first..=last)
+    }
+
+    /// Handles the outcome of the proposal in flight, and starts the next one.
+    pub(super) fn poll_progress(&mut self, cx: &mut Context<'_>) {
+        loop {
+            if let Some(proposal) = &mut self.proposal {
+                let Poll::Ready(response) = Pin::new(&mut proposal.response).poll(cx) else {
+                    return;
+                };
+                self.finish_proposal(response.ok().and_then(Result::ok));
+            }
+            if !self.propose(false) {
+                return;
+            }
+        }
+    }
+
+    /// Proposes all progress, including the non-urgent.
+    pub(super) fn flush_progress(&mut self) {
+        if self.proposal.is_none() {
+            self.propose(true);
+        } else {
+            self.timers
+                .set_no_later(Timer::Progress, self.now_ns + LAZY_PROPOSAL_DELAY_NS);
+        }
+    }
+
+    /// Responds to an info request once all acks that its response reflects are committed.
+    pub(super) fn respond_when_committed(&mut self, key: ConsumerKey, request: InfoRequest) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return request.respond();
+        };
+        let takes_acks = consumer.takes_acks();
+        if consumer.delta.moves_floor(takes_acks) {
+            consumer.delta.info_requests.push(request);
+            self.dirty.insert(key);
+            return;
+        }
+        let mut in_flight = self
+            .proposal
+            .iter_mut()
+            .flat_map(|proposal| &mut proposal.consumers);
+        match in_flight.find(|proposed| proposed.key == key && proposed.delta.moves_floor(takes_acks)) {
+            Some(proposed) => proposed.delta.info_requests.push(request),
+            None => request.respond(),
+        }
+    }
+
+    /// Proposes the progress of dirty consumers. Unless `force` is set, does so only if some of it is urgent. Returns whether a
+    /// proposal was made.
+    pub(super) fn propose(&mut self, force: bool) -> bool {
+        // Progress is urgent for a stream that is moving out, because the move waits for it.
+        let urgent = |key: &ConsumerKey| {
+            let consumer = self.consumers.get(key);
+            self.leaving.contains(&key.0)
+                || consumer.is_some_and(|consumer| {
+                    // In a queue that rejects publishes when full, a committed delivery frees capacity.
+                    consumer.delta.is_urgent()
+                        || consumer.reset.is_some()
+                        || (consumer.owners.is_some() && consumer.handle.stream().refuses_new())
+                })
+        };
+        if self.proposal.is_some() || self.dirty.is_empty() {
+            return false;
+        }
+        if self.now_ns < self.progress_not_before_ns {
+            self.timers
+                .set_no_later(Timer::Progress, self.progress_not_before_ns);
+            return false;
+        }
+        if !force && !self.dirty.iter().any(urgent) {
+            self.timers
+                .set_no_later(Timer::Progress, self.now_ns + LAZY_PROPOSAL_DELAY_NS);
+            return false;
+        }
+        let (mut commands, mut ends, mut consumers) = (Vec::new(), Vec::new(), Vec::new());
+        while commands.len() < PROPOSAL_BYTES
+            && let Some(key) = pop_next(&mut self.dirty, self.last_proposed)
+        {
+            self.last_proposed = Some(key);
+            let Some(consumer) = self.consumers.get_mut(&key) else {
+                continue;
+            };
+            let delta = std::mem::take(&mut consumer.delta);
+            progress_command(consumer, &delta).encode(&mut commands);
+            ends.push(commands.len() as u32);
+            let account = consumer.handle.stream().account();
+            consumers.push(ProposedProgress {
+                key,
+                account: account.clone(),
+                delta,
+                is_reset: false,
+            });
+            if let Some(reset) = &consumer.reset {
+                Command::ResetConsumer {
+                    stream: key.0,
+                    consumer: key.1,
+                    start_seq: reset.start_seq,
+                }
+                .encode(&mut commands);
+                ends.push(commands.len() as u32);
+                consumers.push(ProposedProgress {
+                    key,
+                    account: account.clone(),
+                    delta: ProgressDelta::default(),
+                    is_reset: true,
+                });
+            }
+        }
+        if ends.is_empty() {
+            return false;
+        }
+        let response = self
+            .parts
+            .proposals
+            .submit_encoded(commands, ends, self.parts.term);
+        self.proposal = Some(Proposal { response, consumers });
+        true
+    }
+
+    /// Completes the proposal in flight. `outcomes` is `None` if it is not known to have committed.
+    fn finish_proposal(&mut self, outcomes: Option<Vec<Outcome>>) {
+        let Some(proposal) = self.proposal.take() else {
+            return;
+        };
+        let Some(outcomes) = outcomes else {
+            return self.retry_progress(proposal.consumers);
+        };
+        let mut outcomes = outcomes.into_iter();
+        let is_moving =
+            |_: &ProposedProgress| matches!(outcomes.next(), Some(Outcome::Refused(Error::Moving)));
+        let (without_effect, consumers): (Vec<_>, Vec<_>) =
+            proposal.consumers.into_iter().partition(is_moving);
+        if !without_effect.is_empty() {
+            self.retry_progress(without_effect);
+        }
+        for ProposedProgress {
+            key,
+            account,
+            delta,
+            is_reset,
+        } in consumers
+        {
+            if is_reset {
+                self.finish_reset(key);
+            }
+            for (_, reply) in delta.confirmations {
+                self.parts.events.confirmed(&account, reply);
+            }
+            delta.info_requests.into_iter().for_each(InfoRequest::respond);
+            if let Some(priorities) = self
+                .consumers
+                .get_mut(&key)
+                .and_then(|active| active.priorities.as_mut())
+            {
+                priorities.on_removed(&delta.acked);
+            }
+            let dead = self
+                .consumers
+                .get_mut(&key)
+                .and_then(|active| active.dead.as_mut());
+            if dead.is_some_and(|dead| dead.on_removed(&delta.acked) | dead.on_removed(&delta.deleted)) {
+                self.make_ready(key);
+            }
+            if delta.reserve == 0 {
+                continue;
+            }
+            if let Some(consumer) = self.consumers.get_mut(&key) {
+                // Do not restore a reservation that was released in the meantime; none of it was delivered.
+                let reserved = delta.reserve.min(consumer.requested_reservation);
+                consumer.reserved = consumer.reserved.max(reserved);
+                self.make_ready(key);
+            }
+        }
+    }
+
+    /// Schedules the progress of a failed proposal to be proposed again. This is harmless if it did commit after all.
+    fn retry_progress(&mut self, consumers: Vec<ProposedProgress>) {
+        self.progress_not_before_ns = self.now_ns + RETRY_DELAY_NS;
+        self.timers
+            .set_no_later(Timer::Progress, self.progress_not_before_ns);
+        for ProposedProgress { key, delta, .. } in consumers {
+            if let Some(consumer) = self.consumers.get_mut(&key) {
+                consumer.requested_reservation = consumer.reserved;
+                consumer.pace.not_before_ns = self.now_ns + RETRY_DELAY_NS;
+                consumer.delta.merge_older(delta);
+                self.dirty.insert(key);
+            }
+            self.arm_timer(key);
+        }
+    }
+
+    /// Ends all waiting pull requests with a shutdown status, so that clients send them again.
+    pub(crate) fn end_all_requests(&mut self) {
+        for consumer in self.consumers.values_mut() {
+            for request in consumer.waiting.requests.drain(..) {
+                let status = request.shutdown();
+                self.parts.events.status(&request.to, &consumer.handle, &status);
+            }
+        }
+    }
+
+    /// Handles the loss of leadership. Returns uncommitted acks, claims and the remaining demand of waiting pulls to the inbox,
+    /// from which they are forwarded to the new leader.
+    pub(super) fn step_down(mut self) {
+        if let Some(proposal) = self.proposal.take() {
+            self.retry_progress(proposal.consumers);
+        }
+        for consumer in self.consumers.values_mut() {
+            let delta = std::mem::take(&mut consumer.delta);
+            for ack in delta.acks(consumer.config.ack_policy).take(MAX_FORWARDED_ACKS) {
+                self.parts.inbox.ack(consumer.key.0, consumer.handle.name(), ack);
+            }
+            let (stream, name) = (consumer.handle.stream(), consumer.handle.name());
+            let claims = consumer
+                .owners
+                .iter()
+                .flat_map(|owners| owners.claims(&consumer.pending));
+            for claim in claims.take(MAX_FORWARDED_ACKS) {
+                self.parts.inbox.ack(consumer.key.0, name, claim);
+            }
+            for rejected in consumer.dead.iter().flat_map(|dead| dead.rejected()) {
+                self.parts.inbox.ack(consumer.key.0, name, rejected);
+            }
+            let standby = consumer
+                .single_active
+                .iter_mut()
+                .flat_map(|single_active| single_active.standby.drain(..));
+            for request in consumer.waiting.requests.drain(..).chain(standby) {
+                self.parts
+                    .inbox
+                    .pull(stream, name, request.remainder(self.now_ns));
+            }
+        }
+    }
+
+    /// Shuts down: ends waiting requests and commits all progress.
+    pub(super) async fn finish(mut self) {
+        self.end_all_requests();
+        for consumer in self.consumers.values_mut() {
+            if consumer.release_reservation() {
+                self.dirty.insert(consumer.key);
+            }
+        }
+        loop {
+            if let Some(proposal) = &mut self.proposal {
+                let response = Pin::new(&mut proposal.response).await;
+                self.finish_proposal(response.ok().and_then(Result::ok));
+            }
+            if !self.propose(true) {
+                break;
+            }
+        }
+        // Drop queued input, which closes the response channels of its senders.
+        while self.parts.inbox.queue().pop().is_some() {}
+    }
+}
+
+/// Pops the next key after `last`, wrapping around, so that no consumer starves when proposals are full.
+fn pop_next(dirty: &mut BTreeSet<ConsumerKey>, last: Option<ConsumerKey>) -> Option<ConsumerKey> {
+    let after_last = last.and_then(|last| {
+        dirty
+            .range((Bound::Excluded(last), Bound::Unbounded))
+            .next()
+            .copied()
+    });
+    let next = after_last.or_else(|| dirty.first().copied())?;
+    dirty.take(&next)
+}
+
+fn progress_command(consumer: &Consumer, delta: &ProgressDelta) -> Command {
+    Command::Progress(Progress {
+        stream: consumer.key.0,
+        consumer: consumer.key.1,
+        delivered: consumer.delivered,
+        reserved: delta.reserve.max(consumer.reserved),
+        pending: delta.pending.values().copied().collect(),
+        acked: [&delta.acked[..], &delta.deleted].concat(),
+        abandoned: delta.abandoned.clone(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{ConsumerId, StreamId};
+
+    #[test]
+    fn always_dirty_consumer_does_not_starve_others() {
+        let key = |number| (StreamId(1), ConsumerId(number));
+        let mut dirty = BTreeSet::from([key(1), key(2), key(3)]);
+        let (mut last, mut turns) = (None, Vec::new());
+        for _ in 0..4 {
+            last = pop_next(&mut dirty, last);
+            turns.extend(last.map(|(_, consumer)| consumer.0));
+            dirty.insert(key(1));
+        }
+        assert_eq!(turns, [1, 2, 3, 1]);
+    }
+}

@@ -1,0 +1,233 @@
+//! State of push consumers: subscriber interest, permissions and flow control.
+
+use mainstem_core::auth::Reader;
+
+use super::subscription_waiters::WaitGuard;
+use crate::config::ConsumerConfig;
+use crate::events::{Status, StreamEvents, Target};
+use crate::handle::ConsumerRef;
+
+/// Maximum flow control window: bytes in flight to the client.
+const MAX_WINDOW_BYTES: u64 = 32 << 20;
+
+/// Initial flow control window. Each response doubles it.
+const INITIAL_WINDOW_BYTES: u64 = MAX_WINDOW_BYTES / 16;
+
+/// Interest checks back off from this interval to one of the next two: without a subscriber, and with one.
+const INITIAL_CHECK_INTERVAL_NS: u64 = 2_000_000;
+const IDLE_CHECK_INTERVAL_NS: u64 = 20_000_000;
+const ACTIVE_CHECK_INTERVAL_NS: u64 = 250_000_000;
+
+/// Time per active consumer that the idle check interval grows to, so that checks become rarer with very many consumers.
+const CHECK_INTERVAL_PER_CONSUMER_NS: u64 = 20_000;
+
+/// State that only push consumers have.
+#[derive(Debug)]
+pub(super) struct Push {
+    pub(super) to: Target,
+    /// Whether the deliver subject has a subscriber.
+    pub(super) active: bool,
+    is_denied: bool,
+    /// See [`StreamEvents::authorize_push`].
+    readers: Vec<Reader>,
+    /// The subject of the next message, if one of `readers` may not read it.
+    denied_subject: Option<Box<[u8]>>,
+    /// Monotonic time of the next interest check.
+    pub(super) next_check_ns: u64,
+    check_interval_ns: u64,
+    /// Held while there is no subscriber, so that a new subscription wakes the consumer immediately.
+    pub(super) wait: Option<WaitGuard>,
+    pub(super) flow: Option<FlowControl>,
+    /// Monotonic time of the next heartbeat; `None` if heartbeats are disabled.
+    pub(super) next_heartbeat_ns: Option<u64>,
+}
+
+/// Flow control state: tracks the bytes sent that no client response covers yet.
+#[derive(Debug)]
+pub(super) struct FlowControl {
+    window: u64,
+    unanswered: u64,
+    /// ID of the outstanding request, and the bytes that its response will cover.
+    outstanding: Option<(u64, u64)>,
+    last_id: u64,
+}
+
+impl Push {
+    pub(super) fn new(to: Target, flow_control: bool, now_ns: u64) -> Self {
+        Self {
+            to,
+            active: false,
+            is_denied: false,
+            readers: Vec::new(),
+            denied_subject: None,
+            next_check_ns: now_ns,
+            check_interval_ns: INITIAL_CHECK_INTERVAL_NS,
+            wait: None,
+            flow: flow_control.then(FlowControl::new),
+            next_heartbeat_ns: None,
+        }
+    }
+
+    /// Records the result of an interest check and schedules the next. `consumers` is the number of active consumers.
+    pub(super) fn record_interest(&mut self, active: bool, now_ns: u64, consumers: usize) {
+        if active != self.active {
+            self.check_interval_ns = INITIAL_CHECK_INTERVAL_NS;
+        }
+        self.active = active;
+        let max_interval_ns = match active {
+            true => ACTIVE_CHECK_INTERVAL_NS,
+            false => IDLE_CHECK_INTERVAL_NS.max(consumers as u64 * CHECK_INTERVAL_PER_CONSUMER_NS),
+        };
+        self.next_check_ns = now_ns + self.check_interval_ns;
+        self.check_interval_ns = (self.check_interval_ns * 2).min(max_interval_ns);
+    }
+
+    /// Whether permissions allow delivery. The periodic interest check resumes a paused consumer.
+    pub(super) fn authorize(
+        &mut self,
+        events: &dyn StreamEvents,
+        consumer: &ConsumerRef,
+        config: &ConsumerConfig,
+    ) -> bool {
+        let denial = match events.authorize_push(&self.to, consumer, config) {
+            Ok(readers) => {
+                self.readers = readers;
+                self.member_denial()
+            }
+            Err(reason) => Some(reason),
+        };
+        if let Some(reason) = denial.as_ref().filter(|_| !self.is_denied) {
+            tracing::warn!(?consumer, "push consumer paused: {reason}");
+        }
+        self.is_denied = denial.is_some();
+        !self.is_denied
+    }
+
+    /// Returns the reason to stay paused, if a group member still may not read the message that [`admit`](Self::admit) refused.
+    fn member_denial(&mut self) -> Option<String> {
+        let subject = self.denied_subject.take()?;
+        let reader = self.readers.iter().find(|reader| !reader.may_read(&subject))?;
+        let user = reader.restricted_name()?;
+        self.denied_subject = Some(subject);
+        Some(format!(
+            "group member {user:?} is denied its next message, which would be lost"
+        ))
+    }
+
+    /// Whether a message with this subject may be delivered. If not, the consumer pauses.
+    #[inline]
+    pub(super) fn admit(&mut self, subject: &[u8]) -> bool {
+        let is_admitted = self.readers.iter().all(|reader| reader.may_read(subject));
+        if !is_admitted {
+            self.denied_subject = Some(subject.into());
+        }
+        is_admitted
+    }
+
+    /// Whether there is a subscriber and flow control allows delivery.
+    pub(super) fn may_deliver(&self) -> bool {
+        self.active && self.flow.as_ref().is_none_or(|flow| !flow.is_stalled())
+    }
+
+    /// Sends a flow control request, unless one is unanswered.
+    pub(super) fn request_flow_control(&mut self, events: &dyn StreamEvents, consumer: &ConsumerRef) {
+        if let Some(flow) = self.flow.as_mut().filter(|flow| flow.outstanding.is_none()) {
+            events.status(
+                &self.to,
+                consumer,
+                &Status::FlowControl {
+                    id: flow.new_request(),
+                },
+            );
+        }
+    }
+
+    /// ID of the outstanding flow control request.
+    pub(super) fn stalled(&self) -> Option<u64> {
+        self.flow
+            .as_ref()
+            .and_then(|flow| flow.outstanding)
+            .map(|(id, _)| id)
+    }
+}
+
+impl FlowControl {
+    fn new() -> Self {
+        Self {
+            window: INITIAL_WINDOW_BYTES,
+            unanswered: 0,
+            outstanding: None,
+            last_id: 0,
+        }
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.unanswered > self.window
+    }
+
+    /// Bytes that may be sent before flow control stalls.
+    pub(super) fn capacity(&self) -> u64 {
+        (self.window + 1).saturating_sub(self.unanswered)
+    }
+
+    /// Counts sent bytes. Returns the ID of a flow control request if one must be sent now.
+    pub(super) fn on_sent(&mut self, bytes: u64) -> Option<u64> {
+        self.unanswered += bytes;
+        let is_stalled = self.is_stalled();
+        if let Some((_, covered)) = &mut self.outstanding {
+            // Nothing more is sent before the response, not even a request, so it must cover enough to end the stall.
+            if is_stalled {
+                *covered = self.unanswered;
+            }
+            return None;
+        }
+        (self.unanswered > self.window / 2).then(|| self.new_request())
+    }
+
+    fn new_request(&mut self) -> u64 {
+        self.last_id += 1;
+        self.outstanding = Some((self.last_id, self.unanswered));
+        self.last_id
+    }
+
+    /// Handles a flow control response. Returns `false` if `id` is not the outstanding request.
+    pub(super) fn on_response(&mut self, id: u64) -> bool {
+        let Some((_, bytes)) = self.outstanding.take_if(|(outstanding, _)| *outstanding == id) else {
+            return false;
+        };
+        self.window = (self.window * 2).min(MAX_WINDOW_BYTES);
+        self.unanswered = self.unanswered.saturating_sub(bytes);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flow_stalls_at_the_window_and_resumes_on_response() {
+        let mut flow = FlowControl::new();
+        assert_eq!(flow.on_sent(INITIAL_WINDOW_BYTES / 2), None);
+        assert_eq!(flow.on_sent(1), Some(1));
+        assert_eq!(flow.on_sent(INITIAL_WINDOW_BYTES), None);
+        assert!(flow.is_stalled());
+        assert!(!flow.on_response(7));
+        assert!(flow.on_response(1));
+        assert!(!flow.is_stalled());
+        assert_eq!(flow.window, 2 * INITIAL_WINDOW_BYTES);
+        assert_eq!(flow.on_sent(INITIAL_WINDOW_BYTES + 1), Some(2));
+        assert_eq!(flow.on_sent(1), None);
+    }
+
+    #[test]
+    fn messages_larger_than_the_window_do_not_stall_forever() {
+        let mut flow = FlowControl::new();
+        for id in 1..10 {
+            assert_eq!(flow.on_sent(MAX_WINDOW_BYTES / 2 + 1), Some(id));
+            assert_eq!(flow.on_sent(2 * MAX_WINDOW_BYTES), None);
+            assert!(flow.is_stalled() && flow.on_response(id));
+            assert!(!flow.is_stalled());
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Loads old messages from disk on reader threads. A consumer is served when its read completes, and the engine serves the
+//! others in the meantime.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use foldhash::{HashMap, HashMapExt};
+use mainstem_storage::{GroupId, LogStore, StorageError};
+
+use super::ConsumerEngine;
+use super::consumer::Consumer;
+use super::input::ConsumerKey;
+use crate::clock::Clock;
+use crate::machine::{CacheMiss, Position};
+use crate::unpack::Unpacked;
+
+/// Maximum concurrent reads per engine. With more, a single-message get would wait behind all of them.
+const MAX_CONCURRENT_READS: usize = 8;
+
+/// Time budget for reading a slice. After it, the messages read so far are delivered.
+const READ_BUDGET_NS: u64 = 5_000_000;
+
+/// Bytes prefetched for a sequential consumer while its current slice is delivered.
+const PREFETCH_BYTES: usize = 1 << 20;
+
+/// Retry delay when the reader threads' queue is full.
+const BUSY_RETRY_DELAY_NS: u64 = 2_000_000;
+
+/// Data that must be read from disk before a consumer's next slice.
+pub(super) enum DiskRead {
+    /// The log entries that hold the messages, in delivery order.
+    Entries(Vec<u64>),
+    /// State rows that identify the next messages, and the bytes to read ahead.
+    State(CacheMiss, usize),
+}
+
+/// Log entries read for a slice, by index. `None` for an entry that no longer exists.
+pub(super) type Entries = HashMap<u64, Option<Bytes>>;
+
+/// An engine's running and queued disk reads.
+#[derive(Default)]
+pub(super) struct DiskReads {
+    in_flight: usize,
+    /// Reads that wait for a running one to finish.
+    waiting: VecDeque<(ConsumerKey, DiskRead)>,
+}
+
+impl ConsumerEngine {
+    /// Starts or queues a read for a consumer, which is served when it completes.
+    pub(super) fn read_for(&mut self, key: ConsumerKey, request: DiskRead) {
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.is_reading = true;
+            match self.reads.in_flight < MAX_CONCURRENT_READS {
+                true => self.begin_read(key, request),
+                false => self.reads.waiting.push_back((key, request)),
+            }
+        }
+    }
+
+    /// Decompresses a large batch on a reader thread, and then serves the consumer.
+    pub(super) fn decompress_for(&mut self, key: ConsumerKey, position: Position, entry: Bytes) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        consumer.is_reading = true;
+        let (readers, events, inbox) = (
+            self.parts.readers.clone(),
+            self.parts.events.clone(),
+            self.parts.inbox.clone(),
+        );
+        let entries = Entries::from_iter([(position.index, Some(entry.clone()))]);
+        tokio::spawn(async move {
+            let unpacked = readers
+                .decompress(move || Unpacked::at(&*events, &entry, &position))
+                .await;
+            let unpacked = unpacked
+                .ok()
+                .flatten()
+                .map(|unpacked| Box::new(((position.index, position.ordinal), unpacked)));
+            inbox.run(move |engine| {
+                if unpacked.is_none() {
+                    engine.delay_delivery(key, BUSY_RETRY_DELAY_NS);
+                }
+                if let Some(consumer) = engine.consumers.get_mut(&key) {
+                    (consumer.is_reading, consumer.unpacked) = (false, unpacked);
+                    engine.serve_with(key, &entries);
+                }
+                if let Some(consumer) = engine.consumers.get_mut(&key) {
+                    consumer.unpacked = None;
+                }
+            });
+        });
+    }
+
+    fn begin_read(&mut self, key: ConsumerKey, request: DiskRead) {
+        let parts = &self.parts;
+        let (group, log, machine) = (GroupId(parts.group), parts.log.clone(), parts.machine.clone());
+        let (clock, inbox) = (parts.clock.clone(), parts.inbox.clone());
+        // Prefetch only if no other read is running: concurrent consumers would evict each other's prefetched entries.
+        let ahead = self
+            .consumers
+            .get(&key)
+            .and_then(|active| active.prefetch_index(&request));
+        let ahead = ahead.filter(|_| self.reads.in_flight == 0 && parts.readers.are_idle());
+        let is_accepted = self.parts.readers.read(move || {
+            let read = match request {
+                DiskRead::Entries(indexes) => read_entries(&*log, group, &indexes, &*clock),
+                DiskRead::State(missed, ahead_bytes) => {
+                    machine.fetch(&missed, ahead_bytes).map(|()| Entries::default())
+                }
+            };
+            inbox.run(move |engine| engine.on_read_complete(key, read));
+            if let Some(from) = ahead {
+                read_ahead(&*log, group, from);
+            }
+        });
+        if is_accepted {
+            self.reads.in_flight += 1;
+        } else if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.is_reading = false;
+            self.delay_delivery(key, BUSY_RETRY_DELAY_NS);
+            self.arm_timer(key);
+        }
+    }
+
+    /// Loads missed state rows on a reader thread, and then runs `then` on the engine. If too many reads are queued, `then` is
+    /// dropped.
+    pub(super) fn read_then(
+        &self,
+        (missed, ahead_bytes): (CacheMiss, usize),
+        then: impl FnOnce(&mut ConsumerEngine) + Send + 'static,
+    ) {
+        let (machine, inbox) = (self.parts.machine.clone(), self.parts.inbox.clone());
+        self.parts.readers.read(move || {
+            // The repeated lookup reports any error.
+            let _ = machine.fetch(&missed, ahead_bytes);
+            inbox.run(then);
+        });
+    }
+
+    fn on_read_complete(&mut self, key: ConsumerKey, read: Result<Entries, StorageError>) {
+        // Saturating, because a previous engine may have started this read.
+        self.reads.in_flight = self.reads.in_flight.saturating_sub(1);
+        if let Some((next, request)) = self.reads.waiting.pop_front() {
+            self.begin_read(next, request);
+        }
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        consumer.is_reading = false;
+        match read {
+            Ok(entries) => self.serve_with(key, &entries),
+            Err(error) => {
+                self.on_read_error(key, &error);
+                self.arm_timer(key);
+            }
+        }
+    }
+}
+
+impl Consumer {
+    /// Returns the log index to prefetch from, if the consumer is reading the log sequentially.
+    fn prefetch_index(&self, request: &DiskRead) -> Option<u64> {
+        let DiskRead::Entries(indexes) = request else {
+            return None;
+        };
+        let (first, last) = (*indexes.first()?, *indexes.last()?);
+        let is_next = self.last_index.checked_add(1) == Some(first);
+        let is_contiguous = last.checked_sub(first) == Some(indexes.len() as u64 - 1);
+        (is_next && is_contiguous).then_some(last + 1)
+    }
+}
+
+/// Prefetches entries into the log's cache. Errors are ignored; they surface when the entry is needed.
+fn read_ahead(log: &dyn LogStore, group: GroupId, from: u64) {
+    let mut bytes = 0;
+    for entry in (from..).map_while(|index| log.get(group, index).ok()) {
+        bytes += entry.len();
+        if bytes >= PREFETCH_BYTES {
+            break;
+        }
+    }
+}
+
+/// Reads entries until the time budget is spent, but at least one.
+fn read_entries(
+    log: &dyn LogStore,
+    group: GroupId,
+    indexes: &[u64],
+    clock: &dyn Clock,
+) -> Result<Entries, StorageError> {
+    let end_ns = clock.steady_ns() + READ_BUDGET_NS;
+    let mut entries = Entries::with_capacity(indexes.len());
+    for &index in indexes {
+        if !entries.is_empty() && clock.steady_ns() > end_ns {
+            break;
+        }
+        let entry = match log.get(group, index) {
+            Ok(stored) => Some(mainstem_raft::payload(&stored)),
+            Err(StorageError::Missing { .. }) => None,
+            Err(error) => return Err(error),
+        };
+        entries.insert(index, entry);
+    }
+    Ok(entries)
+}

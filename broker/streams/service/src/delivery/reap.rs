@@ -1,0 +1,375 @@
+//! Enforces a queue's policy: removes dead messages, dead-letters them, and reports unused queues.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_record::Native;
+use mainstem_storage::StorageError;
+
+use super::ConsumerEngine;
+use super::consumer::Consumer;
+use super::dead_messages::{DeadLetterState, HeadScan, scan_head};
+use super::input::ConsumerKey;
+use super::picks::Pick;
+use super::priorities::Priorities;
+use super::reading::{DiskRead, Entries};
+use super::slice::{FrameLocation, load};
+use crate::dead_letters::{Cause, DeadLetter, DeadLetters};
+use crate::events::StreamEvents;
+use crate::machine::{CacheMiss, Padding, View};
+use crate::types::Ack;
+use crate::unpack::{EntryRecord, Unpacked, find};
+
+/// Maximum dead letters in flight per queue. The next constant is their approximate maximum size.
+const MAX_DEAD_LETTERS_IN_FLIGHT: usize = 256;
+const MAX_DEAD_LETTER_BYTES: u64 = 1 << 20;
+
+/// Retry delay after a batch in which no dead letter was accepted.
+const RETRY_DELAY_NS: u64 = 1_000_000_000;
+
+/// Interval between checks for readers of a queue that expires when unused.
+const USAGE_CHECK_INTERVAL_NS: u64 = 1_000_000_000;
+
+/// Maximum scans of a queue's head in one turn.
+const MAX_SCANS_PER_TURN: usize = 64;
+
+impl ConsumerEngine {
+    /// Loads the queue policy and priorities from the stream's configuration. Does nothing for other consumers.
+    pub(super) fn load_queue_policy(&mut self, key: ConsumerKey) {
+        let machine = Arc::clone(&self.parts.machine);
+        let Some(consumer) = self
+            .consumers
+            .get_mut(&key)
+            .filter(|active| active.owners.is_some())
+        else {
+            return;
+        };
+        let config = machine.with(|view| Some(Arc::clone(&view.stream(key.0)?.config)));
+        let policy = config
+            .as_ref()
+            .map(|config| self.parts.events.queue_policy(config));
+        let policy = policy.unwrap_or_default();
+        let dead = consumer.dead.get_or_insert_with(|| DeadLetterState::new(policy));
+        dead.policy = policy;
+        dead.padding = config.as_deref().map(Padding::from_config).unwrap_or_default();
+        dead.last_use = (self.now_ns, false);
+        let priorities = config.and_then(|config| Priorities::for_stream(&*self.parts.events, &config));
+        match (&mut consumer.priorities, priorities) {
+            (Some(priorities), new) => priorities.replace(*new.unwrap_or_default()),
+            (priorities, new) => *priorities = new,
+        }
+        if consumer.single_active.is_some() != policy.is_single_active {
+            consumer.single_active = policy.is_single_active.then(Box::default);
+        }
+        if policy.max_bytes.is_none() {
+            return;
+        }
+        let result = machine.with(|view| {
+            consumer.pending.sequences().try_for_each(|seq| {
+                let size = view.position(key.0, seq)?.map(|position| position.size);
+                dead.mark_unready(seq, size);
+                if consumer
+                    .pending
+                    .get(seq)
+                    .is_some_and(|unacked| unacked.is_queued())
+                {
+                    dead.requeue(seq);
+                }
+                Ok::<_, StorageError>(())
+            })
+        });
+        if let Err(error) = result {
+            self.on_read_error(key, &error);
+        }
+    }
+
+    /// Marks the queue as used now, which postpones its expiry.
+    pub(super) fn touch_queue(&mut self, key: ConsumerKey) {
+        let now_ns = self.now_ns;
+        if let Some(dead) = self
+            .consumers
+            .get_mut(&key)
+            .and_then(|consumer| consumer.dead.as_mut())
+        {
+            dead.last_use.0 = dead.last_use.0.max(now_ns);
+        }
+    }
+
+    /// Reports the queue as unused if it has had no readers or requests for the policy's timeout.
+    pub(super) fn check_unused(&mut self, key: ConsumerKey) {
+        let (now_ns, events) = (self.now_ns, &self.parts.events);
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let unused_ns = consumer.dead.as_ref().and_then(|dead| dead.policy.unused_ns);
+        let Some(unused_ns) = unused_ns else { return };
+        consumer.waiting.drop_unsubscribed(&**events);
+        let has_deliveries = consumer.owners.as_ref().is_some_and(|owners| owners.count() > 0);
+        let is_read = has_deliveries || !consumer.waiting.is_empty();
+        let Some(dead) = &mut consumer.dead else { return };
+        if is_read {
+            // The readers may leave at any time before the next check, so count the queue as used until then.
+            dead.last_use = (now_ns + USAGE_CHECK_INTERVAL_NS, true);
+            return;
+        }
+        dead.last_use.1 = false;
+        if dead.last_use.0 + unused_ns <= now_ns {
+            // Restart the timeout, so that the report repeats if the queue is not deleted.
+            dead.last_use.0 = now_ns;
+            events.on_queue_unused(&consumer.handle);
+        }
+    }
+
+    /// Removes dead messages from the head of the queue. Returns whether delivery may proceed.
+    pub(super) fn reap(&mut self, key: ConsumerKey, read: &Entries) -> bool {
+        let times = (self.now_ns, self.parts.clock.wall_ns());
+        let needs_scan = |consumer: &Consumer| {
+            let dead = consumer.dead.as_ref();
+            dead.is_some_and(|dead| dead.limits_backlog() || consumer.waiting.is_empty())
+        };
+        if !self.consumers.get(&key).is_some_and(|active| needs_scan(active)) || self.is_leaving(key.0) {
+            return true;
+        }
+        let mut is_clear = false;
+        for _ in 0..MAX_SCANS_PER_TURN {
+            match self.cached_lookup(key, |view, consumer| scan_head(view, consumer, times)) {
+                Some(HeadScan::Alive) => {
+                    is_clear = true;
+                    break;
+                }
+                Some(HeadScan::UnknownTtl(pick)) if self.read_head_ttl(key, &pick, read) => {}
+                Some(HeadScan::Incomplete) => self.make_ready(key),
+                Some(HeadScan::UnknownTtl(_) | HeadScan::Blocked) | None => break,
+            }
+        }
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            if !consumer.delta.is_empty() {
+                self.dirty.insert(key);
+            }
+            if consumer.waiting.is_empty() {
+                consumer.misses = None;
+            }
+        }
+        is_clear
+    }
+
+    /// Runs `lookup` on cached state. On a cache miss, starts a read and returns `None`; after repeated misses, blocks on the
+    /// disk instead. Also `None` on a read error.
+    pub(super) fn cached_lookup<R>(
+        &mut self,
+        key: ConsumerKey,
+        mut lookup: impl FnMut(&mut View, &mut Consumer) -> Result<R, StorageError>,
+    ) -> Option<R> {
+        let consumer = self
+            .consumers
+            .get_mut(&key)
+            .filter(|consumer| !consumer.is_reading)?;
+        let machine = Arc::clone(&self.parts.machine);
+        let (mut found, missed): (_, Option<CacheMiss>) = machine.read_cached(|view| lookup(view, consumer));
+        if let Some(missed) = missed.filter(|_| found.is_err()) {
+            match consumer.misses.get_or_insert_default().record(&missed) {
+                Some(ahead_bytes) => {
+                    self.read_for(key, DiskRead::State(missed, ahead_bytes));
+                    return None;
+                }
+                None => found = machine.with(|view| lookup(view, consumer)),
+            }
+        }
+        found.inspect_err(|error| self.on_read_error(key, error)).ok()
+    }
+
+    /// Caches the TTL of the first ready message. Returns `false` if it must be read from disk first, or cannot be read.
+    fn read_head_ttl(&mut self, key: ConsumerKey, pick: &Pick, read: &Entries) -> bool {
+        let ttl = load(&self.parts, &[*pick], read).and_then(|(frames, frame_of)| {
+            let Some(frame) = frame_of.first() else {
+                return Ok(None);
+            };
+            let Some((frame, ordinal)) = frame else {
+                return Ok(Some(None));
+            };
+            let entry = &frames[*frame as usize];
+            let extracted = extract_message(&*self.parts.events, entry, *ordinal, pick.position.part)?;
+            let message = extracted
+                .as_ref()
+                .and_then(|(entry, ordinal)| native(entry, *ordinal));
+            Ok(Some(message.and_then(|message| {
+                self.parts.events.message_ttl_ns(message.headers)
+            })))
+        });
+        match ttl {
+            Ok(Some(ttl_ns)) => {
+                if let Some(dead) = self
+                    .consumers
+                    .get_mut(&key)
+                    .and_then(|consumer| consumer.dead.as_mut())
+                {
+                    dead.head_ttl = Some((pick.position.seq, ttl_ns));
+                }
+                return true;
+            }
+            Ok(None) => self.read_for(key, DiskRead::Entries(vec![pick.position.index])),
+            Err(error) => self.on_read_error(key, &error),
+        }
+        false
+    }
+
+    /// Reports the counts of dead messages, and sends the next batch of dead letters.
+    pub(super) fn send_dead_letters(&mut self, key: ConsumerKey, read: &Entries) {
+        let now_ns = self.now_ns;
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let Some(dead) = &mut consumer.dead else { return };
+        for (cause, count) in dead.death_counts.drain(..) {
+            self.parts.events.on_dead_messages(&consumer.handle, cause, count);
+        }
+        if !dead.is_due(now_ns) || self.is_leaving(key.0) {
+            return;
+        }
+        let Some((picks, deleted)) = self.cached_lookup(key, next_dead_letters) else {
+            return;
+        };
+        for seq in deleted {
+            self.acknowledge(key, seq, None);
+        }
+        let (frames, frame_of) = match load(&self.parts, &picks, read) {
+            Ok(loaded) => loaded,
+            Err(error) => return self.on_read_error(key, &error),
+        };
+        if frame_of.is_empty() && !picks.is_empty() {
+            let mut indexes: Vec<u64> = picks.iter().map(|pick| pick.position.index).collect();
+            indexes.dedup();
+            return self.read_for(key, DiskRead::Entries(indexes));
+        }
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let Some(dead) = &mut consumer.dead else { return };
+        let events = Arc::clone(&self.parts.events);
+        let letter = |(pick, location): (&Pick, &FrameLocation)| {
+            let (frame, ordinal) = (*location)?;
+            let entry = &frames[frame as usize];
+            let (frame, ordinal) = extract_message(&*events, entry, ordinal, pick.position.part).ok()??;
+            let message = native(&frame, ordinal)?;
+            let seq = pick.position.seq;
+            Some(DeadLetter {
+                seq,
+                cause: dead.waiting.get(&seq)?.cause,
+                origin: message.origin,
+                subject: frame.slice_ref(message.subject),
+                headers: frame.slice_ref(message.headers),
+                properties: frame.slice_ref(message.properties),
+                payload: frame.slice_ref(message.payload),
+            })
+        };
+        let (mut letters, mut lost) = (Vec::new(), Vec::new());
+        for (pick, frame) in picks.iter().zip(&frame_of) {
+            match letter((pick, frame)) {
+                Some(letter) => letters.push(letter),
+                None => lost.push(pick.position.seq),
+            }
+        }
+        if !letters.is_empty() {
+            dead.is_sending = true;
+            let reply_to = (self.parts.inbox.clone(), key);
+            let stream = consumer.handle.stream().clone();
+            self.parts
+                .events
+                .dead_letters(DeadLetters::new(stream, letters, reply_to));
+        }
+        for seq in lost {
+            self.acknowledge(key, seq, None);
+        }
+    }
+
+    /// Completes a batch of dead letters: acknowledges the settled ones, and leaves the rest for a retry.
+    pub(crate) fn on_dead_letters_complete(&mut self, key: ConsumerKey, settled: &[u64]) {
+        for &seq in settled {
+            self.acknowledge(key, seq, None);
+        }
+        let now_ns = self.now_ns;
+        if let Some(dead) = self
+            .consumers
+            .get_mut(&key)
+            .and_then(|consumer| consumer.dead.as_mut())
+        {
+            dead.is_sending = false;
+            dead.not_before_ns = if settled.is_empty() {
+                now_ns + RETRY_DELAY_NS
+            } else {
+                now_ns
+            };
+            self.make_ready(key);
+        }
+    }
+
+    /// Schedules a rejected message for dead-lettering. Returns `false` if it is not pending or the queue keeps no dead letters;
+    /// the caller then acknowledges it.
+    pub(super) fn reject(&mut self, key: ConsumerKey, ack: &Ack) -> bool {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return false;
+        };
+        let keeps = consumer
+            .dead
+            .as_ref()
+            .is_some_and(|dead| dead.policy.has_dead_letter_target);
+        if !keeps || consumer.pending.get(ack.stream_seq).is_none() {
+            return false;
+        }
+        consumer.discard_pending(ack.stream_seq, Cause::Rejected, ack.reply.clone());
+        self.make_ready(key);
+        true
+    }
+}
+
+/// Returns the next messages to dead-letter, and the sequences of those that no longer exist.
+fn next_dead_letters(
+    view: &mut View,
+    consumer: &mut Consumer,
+) -> Result<(Vec<Pick>, Vec<u64>), StorageError> {
+    let (mut picks, mut deleted, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let waiting = consumer.dead.iter().flat_map(|dead| dead.waiting.keys());
+    for &seq in waiting.take(MAX_DEAD_LETTERS_IN_FLIGHT) {
+        match view.position(consumer.key.0, seq)? {
+            Some(position) => {
+                bytes += u64::from(position.size);
+                picks.push(Pick {
+                    position,
+                    count: 0,
+                    is_new: false,
+                    pending: 0,
+                });
+            }
+            None => deleted.push(seq),
+        }
+        if bytes >= MAX_DEAD_LETTER_BYTES {
+            break;
+        }
+    }
+    Ok((picks, deleted))
+}
+
+/// Returns an entry that holds the message as its own record, and its ordinal there. Unpacks it if it is part of a batch. `None`
+/// if it no longer exists.
+fn extract_message(
+    events: &dyn StreamEvents,
+    entry: &Bytes,
+    ordinal: u32,
+    part: u32,
+) -> Result<Option<(Bytes, u32)>, StorageError> {
+    Ok(match find(entry, ordinal as usize)? {
+        EntryRecord::Message(_) => Some((entry.clone(), ordinal)),
+        EntryRecord::Batch(batch) => {
+            let unpacked = Unpacked::new(events, &batch, part);
+            unpacked.ordinal(part).map(|ordinal| (unpacked.entry, ordinal))
+        }
+        EntryRecord::Omitted => None,
+    })
+}
+
+fn native(entry: &Bytes, ordinal: u32) -> Option<Native<'_>> {
+    match find(entry, ordinal as usize) {
+        Ok(EntryRecord::Message(native)) => Some(native),
+        _ => None,
+    }
+}

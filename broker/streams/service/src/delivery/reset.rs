@@ -1,0 +1,73 @@
+//! Consumer reset. The command is proposed directly after the consumer's last progress, so no older progress can follow it.
+
+use tokio::sync::oneshot;
+
+use super::ConsumerEngine;
+use super::activation::restore;
+use super::input::ConsumerKey;
+use crate::machine::MissHistory;
+use crate::types::ConsumerInfo;
+
+/// A reset that is not committed yet. The consumer delivers nothing meanwhile.
+pub(super) struct Reset {
+    pub(super) start_seq: u64,
+    reply: oneshot::Sender<Option<ConsumerInfo>>,
+}
+
+impl ConsumerEngine {
+    /// Restarts a consumer at `seq`, or just after its ack floor. Returns that sequence, and a receiver for its info after the
+    /// commit.
+    pub(crate) fn reset(
+        &mut self,
+        key: ConsumerKey,
+        seq: Option<u64>,
+    ) -> Option<(u64, oneshot::Receiver<Option<ConsumerInfo>>)> {
+        self.ensure_active(key, false);
+        let consumer = self
+            .consumers
+            .get_mut(&key)
+            .filter(|consumer| consumer.reset.is_none())?;
+        let start_seq = seq.unwrap_or(consumer.ack_floor.stream + 1);
+        let (reply, response) = oneshot::channel();
+        consumer.reset = Some(Box::new(Reset { start_seq, reply }));
+        consumer.delta.position_changed = true;
+        self.dirty.insert(key);
+        Some((start_seq, response))
+    }
+
+    /// Rebuilds the runtime state from the state machine after the reset has committed. Clients stay attached.
+    pub(super) fn finish_reset(&mut self, key: ConsumerKey) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let (stream, times) = (
+            consumer.handle.stream().clone(),
+            (self.now_ns, self.parts.clock.wall_ns()),
+        );
+        let events = &*self.parts.events;
+        let Ok(Some(fresh)) = self
+            .parts
+            .machine
+            .with(|view| restore(view, events, (key, stream), times))
+        else {
+            // The retried requests find out whether the consumer was deleted or has moved.
+            self.retry_waiting_pulls(key);
+            return self.deactivate(key);
+        };
+        let old = std::mem::replace(&mut **consumer, fresh);
+        (consumer.waiting, consumer.pin) = (old.waiting, old.pin);
+        (consumer.is_ready, consumer.is_reading) = (old.is_ready, old.is_reading);
+        if consumer.config.deliver_subject == old.config.deliver_subject {
+            consumer.push = old.push;
+        }
+        let info_requests = old
+            .delta
+            .info_requests
+            .into_iter()
+            .map(|info_requests| info_requests.reply);
+        for reply in info_requests.chain(old.reset.map(|reset| reset.reply)) {
+            self.describe_to(key, reply, MissHistory::default());
+        }
+        self.tick(key);
+    }
+}

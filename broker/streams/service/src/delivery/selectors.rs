@@ -1,0 +1,183 @@
+//! Queue readers with selectors. Messages that a selector rejects stay ready for other readers.
+//!
+//! Each such reader has its own [`Backlog`], so it scans each message only once, however many it rejects. A slice serves one
+//! backlog. This state is not persisted: a new leader detects that messages were delivered out of order, and readers send their
+//! selectors with each request.
+
+use std::collections::{HashMap, VecDeque};
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+use mainstem_storage::StorageError;
+
+use super::ConsumerEngine;
+use super::consumer::Consumer;
+use super::input::ConsumerKey;
+use super::picks::StopReason;
+use super::priorities::{Backlog, Priorities};
+use super::reading::Entries;
+use super::waiting::WaitingPull;
+use crate::events::Selector;
+use crate::machine::View;
+
+/// The backlogs of readers with selectors, by inbox.
+pub(super) type SelectorBacklogs = HashMap<Bytes, Backlog, FixedState>;
+
+/// Requests of equal priority that are served together: those of one reader with a selector, or all without one.
+struct RequestGroup {
+    inbox: Option<Bytes>,
+    selector: Option<Selector>,
+    effective_priority: i64,
+    /// Index of the first of them among the consumer's waiting requests.
+    index: usize,
+}
+
+impl RequestGroup {
+    /// Finds the first group of requests whose backlog may have ready messages.
+    fn next(consumer: &Consumer, last_seq: u64) -> Option<Self> {
+        let priorities = consumer.priorities.as_ref()?;
+        let is_behind = |request: &WaitingPull| {
+            let backlog = match inbox_of(request) {
+                Some(inbox) => priorities
+                    .selector_backlogs
+                    .as_ref()
+                    .and_then(|backlogs| backlogs.get(inbox)),
+                None => Some(&priorities.backlog),
+            };
+            backlog.is_none_or(|backlog| backlog.is_behind(last_seq))
+        };
+        let mut requests = consumer.waiting.requests.iter().enumerate();
+        let (index, first) = requests.find(|(_, request)| is_behind(request))?;
+        Some(Self {
+            inbox: inbox_of(first).cloned(),
+            selector: first.selector.clone(),
+            effective_priority: first.effective_priority,
+            index,
+        })
+    }
+
+    /// Swaps in this group's backlog and leaves only its requests waiting. Returns the other requests.
+    fn begin(&self, consumer: &mut Consumer) -> VecDeque<WaitingPull> {
+        let is_own = |request: &WaitingPull| {
+            request.effective_priority == self.effective_priority && inbox_of(request) == self.inbox.as_ref()
+        };
+        let (own, others) = consumer.waiting.requests.drain(..).partition(is_own);
+        consumer.waiting.requests = own;
+        self.swap_backlogs(consumer);
+        others
+    }
+
+    /// Undoes [`begin`](Self::begin). If `was_used`, the group's remaining requests move behind the others of equal priority.
+    fn end(&self, consumer: &mut Consumer, others: VecDeque<WaitingPull>, was_used: bool) {
+        self.swap_backlogs(consumer);
+        let waiting = &mut consumer.waiting;
+        for (at, request) in (self.index..).zip(std::mem::replace(&mut waiting.requests, others)) {
+            match was_used {
+                true => waiting.push(request),
+                false => waiting.requests.insert(at, request),
+            }
+        }
+        waiting.refresh();
+    }
+
+    fn swap_backlogs(&self, consumer: &mut Consumer) {
+        let (Some(inbox), Some(priorities)) = (&self.inbox, consumer.priorities.as_deref_mut()) else {
+            return;
+        };
+        let backlogs = priorities.selector_backlogs.get_or_insert_default();
+        let backlog = backlogs
+            .entry(inbox.clone())
+            .or_insert_with(|| Backlog::new(self.selector.clone()));
+        std::mem::swap(backlog, &mut priorities.backlog);
+    }
+}
+
+/// The request's inbox, if it has a selector.
+fn inbox_of(request: &WaitingPull) -> Option<&Bytes> {
+    request.selector.as_ref().map(|_| &request.to.subject)
+}
+
+impl ConsumerEngine {
+    /// Returns the selector of the reader at `inbox`. The first selector switches the queue to out-of-order delivery.
+    pub(super) fn selector_of(&mut self, key: ConsumerKey, inbox: &Bytes) -> Option<Selector> {
+        let consumer = self
+            .consumers
+            .get(&key)
+            .filter(|active| active.owners.is_some())?;
+        let selector = self.parts.events.selector(inbox)?;
+        if consumer.priorities.is_none() {
+            let mut priorities = Box::<Priorities>::default();
+            self.uncommitted_acks(key)
+                .for_each(|seq| priorities.mark_settled(seq));
+            self.consumers.get_mut(&key)?.priorities = Some(priorities);
+        }
+        let consumer = self.consumers.get_mut(&key)?;
+        let backlogs = consumer
+            .priorities
+            .as_mut()?
+            .selector_backlogs
+            .get_or_insert_default();
+        if !backlogs.contains_key(inbox) {
+            let account = consumer.handle.stream().account();
+            backlogs.retain(|inbox, _| self.parts.events.has_interest(account, inbox));
+        }
+        Some(selector)
+    }
+
+    /// Delivers a slice of one backlog, and reschedules the consumer for the next backlog.
+    pub(super) fn deliver_selected(&mut self, key: ConsumerKey, read: &Entries) {
+        let last_seq = |view: &mut View| view.stream(key.0).map_or(0, |stream| stream.last_seq);
+        let last_seq = self.parts.machine.with(last_seq);
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let Some(group) = RequestGroup::next(consumer, last_seq) else {
+            return self.end_of_stream(key);
+        };
+        let (others, before) = (group.begin(consumer), consumer.delivered.consumer);
+        let stop = self.deliver(key, read);
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let was_used = consumer.delivered.consumer > before || stop == Some(StopReason::SliceFull);
+        group.end(consumer, others, was_used);
+        // For any other stop reason, the consumer is rescheduled elsewhere once it can continue.
+        if stop == Some(StopReason::End) {
+            self.make_ready(key);
+        }
+    }
+}
+
+impl Consumer {
+    /// Whether any reader has used a selector on this queue.
+    pub(super) fn has_selectors(&self) -> bool {
+        self.priorities
+            .as_ref()
+            .is_some_and(|priorities| priorities.selector_backlogs.is_some())
+    }
+
+    /// The selector of the reader being served.
+    pub(super) fn selector(&self) -> Option<&Selector> {
+        self.priorities.as_ref()?.backlog.selector.as_ref()
+    }
+}
+
+/// Whether the queue has undelivered messages below its last delivered sequence.
+pub(super) fn has_skipped_messages(view: &mut View, consumer: &Consumer) -> Result<bool, StorageError> {
+    let (stream, delivered_seq) = (consumer.key.0, consumer.delivered.stream);
+    let first_seq = view.stream(stream).map_or(0, |stream| stream.first_seq);
+    // Messages that reached the delivery limit also stay in the stream, and would look undelivered.
+    if first_seq > delivered_seq || consumer.max_deliver().is_some() {
+        return Ok(false);
+    }
+    let mut first = Vec::new();
+    view.next_matches(
+        stream,
+        &consumer.filters,
+        first_seq,
+        consumer.pending.len() + 1,
+        &mut first,
+    )?;
+    let is_skipped = |seq| seq <= delivered_seq && consumer.pending.get(seq).is_none();
+    Ok(first.iter().any(|position| is_skipped(position.seq)))
+}

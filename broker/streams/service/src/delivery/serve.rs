@@ -1,0 +1,300 @@
+//! Serves a consumer: delivers one batch (slice) of its messages at a time.
+
+use mainstem_storage::StorageError;
+
+use super::ConsumerEngine;
+use super::consumer::Consumer;
+use super::input::ConsumerKey;
+use super::picks::{self, Pick, Picks, StopReason};
+use super::reading::{DiskRead, Entries};
+use super::slice::dispatch;
+use crate::command;
+use crate::events::{DeliveryCapacity, Status};
+use crate::machine::View;
+
+/// Delivery delay after a recipient's buffer was full.
+const BACKPRESSURE_DELAY_NS: u64 = 2_000_000;
+
+/// Delivery delay after a read error.
+const READ_ERROR_DELAY_NS: u64 = 1_000_000_000;
+
+impl ConsumerEngine {
+    /// Delivers up to one slice of the messages that the consumer may get now.
+    pub(super) fn serve(&mut self, key: ConsumerKey) {
+        self.serve_with(key, &Entries::default());
+    }
+
+    /// Like [`serve`](Self::serve), with log entries that were just read from disk.
+    pub(super) fn serve_with(&mut self, key: ConsumerKey, read: &Entries) {
+        let is_clear = self.reap(key, read);
+        self.send_dead_letters(key, read);
+        if is_clear && self.may_deliver(key) {
+            match self
+                .consumers
+                .get(&key)
+                .is_some_and(|consumer| consumer.has_selectors())
+            {
+                true => self.deliver_selected(key, read),
+                false => drop(self.deliver(key, read)),
+            }
+        }
+        self.arm_timer(key);
+    }
+
+    /// Whether the consumer has a recipient and nothing blocks delivery.
+    fn may_deliver(&mut self, key: ConsumerKey) -> bool {
+        self.expire_requests(key);
+        if self.is_leaving(key.0) {
+            return false;
+        }
+        let consumers = self.consumers.len();
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return false;
+        };
+        if consumer.is_paused || consumer.reset.is_some() {
+            return false;
+        }
+        // Wait for claims: a previous leader's unclaimed deliveries must be redelivered before newer messages.
+        if consumer.is_reading || consumer.awaits_claims() || consumer.pace.not_before_ns > self.now_ns {
+            return false;
+        }
+        let events = &self.parts.events;
+        match &mut consumer.push {
+            Some(push) => {
+                let was_active = push.active;
+                if was_active && !events.has_interest(&push.to.account, &push.to.subject) {
+                    push.record_interest(false, self.now_ns, consumers);
+                }
+                push.may_deliver() && push.authorize(&**events, &consumer.handle, &consumer.config)
+            }
+            None => {
+                // Later requests are checked when they reach the front, or by the timer.
+                consumer.waiting.drop_unsubscribed_front(&**events);
+                !consumer.waiting.is_empty()
+            }
+        }
+    }
+
+    /// Selects and delivers one slice, and returns why it ended. `None` if state must be read first, or cannot be read.
+    pub(super) fn deliver(&mut self, key: ConsumerKey, read: &Entries) -> Option<StopReason> {
+        let now_ns = self.now_ns;
+        let collect = |view: &mut View, consumer: &mut Consumer| {
+            let (wanted, max_bytes) = consumer.demand();
+            picks::collect(view, consumer, wanted, max_bytes)
+        };
+        let mut picks = self.cached_lookup(key, collect)?;
+        let consumer = self.consumers.get_mut(&key)?;
+        consumer.misses = None;
+        consumer.apply_replay_pace(&mut picks, now_ns);
+        let before = consumer.delivered.consumer;
+        let is_new_pin = !picks.list.is_empty() && consumer.offer_pin(&self.parts, now_ns);
+        let outcome = dispatch(&self.parts, consumer, &mut picks, (now_ns, read));
+        if picks.deferred_count > 0 {
+            consumer.adjust_cached_count(&picks);
+        }
+        if is_new_pin {
+            let was_delivered = consumer.delivered.consumer > before;
+            self.confirm_or_withdraw_pin(key, was_delivered);
+        }
+        let unread = std::mem::take(&mut picks.unread);
+        self.finish_slice(key, &picks);
+        if let Some((position, entry)) = picks.compressed.take() {
+            self.decompress_for(key, position, entry);
+        } else if !unread.is_empty() {
+            self.read_for(key, DiskRead::Entries(unread));
+        }
+        match outcome {
+            Ok(DeliveryCapacity::Available) => {}
+            Ok(DeliveryCapacity::Full) => self.delay_delivery(key, BACKPRESSURE_DELAY_NS),
+            Err(error) => self.on_read_error(key, &error),
+        }
+        Some(picks.stop)
+    }
+
+    /// Handles exhausted and deleted messages after a slice, extends the reservation, and schedules the next slice.
+    fn finish_slice(&mut self, key: ConsumerKey, picks: &Picks) {
+        for &(seq, count) in &picks.exhausted {
+            // The message was exhausted by a previous leader's possible delivery, so no delivery advances the consumer past it.
+            if let Some(consumer) = self.consumers.get_mut(&key)
+                && consumer.pending.get(seq).is_none()
+            {
+                consumer.advance_past(seq);
+            }
+            self.abandon(key, seq, count);
+        }
+        for &seq in &picks.deleted {
+            self.drop_deleted_pending(key, seq);
+        }
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let needed = match picks.stop {
+            StopReason::NeedsReservation(seq) => Some(seq),
+            _ => None,
+        };
+        if let Some(up_to) = consumer.next_reservation(needed) {
+            consumer.delta.reserve = up_to;
+            consumer.requested_reservation = up_to;
+        }
+        if !consumer.delta.is_empty() {
+            self.dirty.insert(key);
+        }
+        match picks.stop {
+            StopReason::SliceFull => self.make_ready(key),
+            StopReason::End => self.end_of_stream(key),
+            StopReason::Blocked | StopReason::NeedsReservation(_) | StopReason::NeedsRead => {}
+        }
+    }
+
+    /// Ends `no_wait` requests once no more messages are available.
+    pub(super) fn end_of_stream(&mut self, key: ConsumerKey) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let (events, handle) = (&self.parts.events, &consumer.handle);
+        if !consumer.waiting.any_no_wait {
+            return;
+        }
+        consumer.waiting.requests.retain(|request| {
+            if request.is_satisfied() {
+                events.status(&request.to, handle, &Status::NoMessages);
+            }
+            !request.is_satisfied()
+        });
+        consumer.waiting.refresh();
+    }
+
+    /// Drops a pending message that was removed from the stream.
+    pub(super) fn drop_deleted_pending(&mut self, key: ConsumerKey, seq: u64) {
+        if let Some(consumer) = self.consumers.get_mut(&key)
+            && consumer.pending.remove(seq).is_some()
+        {
+            consumer.delta.mark_deleted(seq);
+            consumer.update_ack_floor();
+            self.dirty.insert(key);
+        }
+    }
+
+    pub(super) fn delay_delivery(&mut self, key: ConsumerKey, delay_ns: u64) {
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            let until_ns = self.now_ns + delay_ns;
+            consumer.pace.not_before_ns = consumer.pace.not_before_ns.max(until_ns);
+        }
+    }
+
+    pub(super) fn on_read_error(&mut self, key: ConsumerKey, error: &StorageError) {
+        if let Some(consumer) = self.consumers.get(&key) {
+            tracing::error!(consumer = ?consumer.handle, %error, "cannot read message: delivery is stalled");
+        }
+        self.delay_delivery(key, READ_ERROR_DELAY_NS);
+    }
+}
+
+impl Consumer {
+    /// Number of messages and bytes that the recipients can accept now.
+    pub(super) fn demand(&self) -> (u64, u64) {
+        let rate_bytes = match self.config.rate_limit_bits_per_s {
+            0 => u64::MAX,
+            // The bytes allowed in 10 ms.
+            bits => (bits / 800).max(1),
+        };
+        match &self.push {
+            Some(push) => {
+                let window = push.flow.as_ref().map_or(u64::MAX, |flow| flow.capacity());
+                (u64::MAX, window.min(rate_bytes))
+            }
+            None => (
+                self.waiting.wanted(picks::MAX_SLICE_MESSAGES as u64) + self.lookahead(),
+                u64::MAX,
+            ),
+        }
+    }
+
+    /// For replay at the original pace: keeps only the picks that are due, and schedules the next.
+    fn apply_replay_pace(&mut self, picks: &mut Picks, now_ns: u64) {
+        let Some(up_to) = self.pace.original_up_to else {
+            return;
+        };
+        for at in 0..picks.list.len() {
+            let Pick { position, is_new, .. } = picks.list[at];
+            if !is_new {
+                continue;
+            }
+            if position.seq > up_to {
+                self.pace.original_up_to = None;
+                return;
+            }
+            let due_ns = match self.pace.last {
+                Some((timestamp_ns, sent_ns)) => sent_ns + position.timestamp_ns.saturating_sub(timestamp_ns),
+                None => now_ns,
+            };
+            if due_ns > now_ns {
+                picks.list.truncate(at);
+                self.cached_count = None;
+                picks.stop = StopReason::Blocked;
+                self.pace.not_before_ns = due_ns;
+                return;
+            }
+            self.pace.last = Some((position.timestamp_ns, now_ns));
+        }
+        if picks.stop == StopReason::End && picks.list.is_empty() {
+            self.pace.original_up_to = None;
+        }
+    }
+
+    /// Advances the consumer's stream position past `seq`.
+    pub(super) fn advance_past(&mut self, seq: u64) {
+        self.delivered.stream = self.delivered.stream.max(seq);
+        while self.last_per_subject.front().is_some_and(|&listed| listed <= seq) {
+            self.last_per_subject.pop_front();
+        }
+        self.next_seq = self.next_seq.max(seq + 1);
+    }
+
+    /// Updates the consumer's state and progress for a delivery.
+    pub(super) fn record_delivery(&mut self, pick: &Pick, now_ns: u64, wall_ns: u64) {
+        let seq = pick.position.seq;
+        if let Some(dead) = &mut self.dead {
+            dead.mark_unready(seq, Some(pick.position.size));
+            // The head of the queue has changed, so its cached TTL is stale.
+            dead.head_ttl = None;
+        }
+        self.delivered.consumer += 1;
+        let consumer_seq = self.delivered.consumer;
+        if pick.is_new {
+            self.advance_past(seq);
+        }
+        self.delta.position_changed = true;
+        self.activity.delivered_ns = wall_ns;
+        self.last_used_ns = now_ns;
+        if self.takes_acks() {
+            let deadline_ns = now_ns.saturating_add(self.ack_wait_ns(pick.count));
+            self.pending.delivered(seq, consumer_seq, pick.count, deadline_ns);
+            let first = self
+                .pending
+                .get(seq)
+                .map_or(consumer_seq, |unacked| unacked.consumer_seq);
+            self.delta.pending.insert(
+                seq,
+                command::Pending {
+                    stream_seq: seq,
+                    consumer_seq: first,
+                    delivered_ns: wall_ns,
+                    count: u32::try_from(pick.count).unwrap_or(u32::MAX),
+                },
+            );
+        } else {
+            self.ack_floor = self.delivered;
+            if self.ack_removes_message() {
+                self.delta.mark_acked(seq);
+            }
+        }
+    }
+
+    /// Returns undelivered redelivery picks to the redelivery queue.
+    pub(super) fn put_back(&mut self, picks: &[Pick]) {
+        for pick in picks.iter().rev().filter(|pick| !pick.is_new) {
+            self.pending.put_back(pick.position.seq);
+        }
+    }
+}

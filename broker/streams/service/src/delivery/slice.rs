@@ -1,0 +1,437 @@
+//! Dispatches a batch of deliveries (a slice): loads its messages from the log, and distributes them to the recipients.
+
+use bytes::Bytes;
+use mainstem_record::{Batch, Native};
+use mainstem_storage::{GroupId, StorageError};
+
+use super::EngineParts;
+use super::consumer::Consumer;
+use super::picks::{Pick, Picks, StopReason};
+use super::reading::Entries;
+use crate::Leadership;
+use crate::config::AckPolicy;
+use crate::dead_letters::Cause;
+use crate::events::{Delivery, DeliveryCapacity, Status};
+use crate::handle::ConsumerRef;
+use crate::types::PinnedClient;
+use crate::unpack::{EntryRecord, Unpacked, find};
+
+/// Estimated size of a delivery beyond its subject, headers and payload, for flow control and rate limits.
+const OVERHEAD_BYTES: u64 = 64;
+/// A slice ends once it has decompressed this much, because its size was estimated from compressed bytes.
+const MAX_UNPACKED_BYTES: usize = 1 << 20;
+/// A queue reader's request ends after this many bytes. The reader pulls again when its client has caught up.
+const MAX_BURST_BYTES: usize = 2 << 20;
+
+/// Delivers the picks. Stops at the first that is neither in memory nor in `read`, and leaves the rest for a later slice.
+pub(super) fn dispatch(
+    parts: &EngineParts,
+    consumer: &mut Consumer,
+    picks: &mut Picks,
+    (now_ns, read): (u64, &Entries),
+) -> Result<DeliveryCapacity, StorageError> {
+    if picks
+        .list
+        .first()
+        .is_some_and(|first| consumer.first_eligible(first).is_none())
+    {
+        defer_from(consumer, picks, 0, now_ns, StopReason::Blocked);
+    }
+    if picks.list.is_empty() {
+        return Ok(DeliveryCapacity::Available);
+    }
+    let (mut frames, mut locations) =
+        load(parts, &picks.list, read).inspect_err(|_| consumer.put_back(&picks.list))?;
+    if locations.len() < picks.list.len() {
+        picks.unread = picks.list[locations.len()..]
+            .iter()
+            .map(|pick| pick.position.index)
+            .collect();
+        picks.unread.dedup();
+        defer_from(consumer, picks, locations.len(), now_ns, StopReason::NeedsRead);
+    }
+    consumer.last_index = picks
+        .list
+        .last()
+        .map_or(consumer.last_index, |last| last.position.index);
+    let wall_ns = parts.clock.wall_ns();
+    let fair_share = picks
+        .list
+        .len()
+        .div_ceil(consumer.waiting.top_priority_count().max(1)) as u64;
+    let (mut at, mut sent_to_current, mut capacity) = (0, 0, DeliveryCapacity::Available);
+    let mut unpacked_bytes = 0;
+    let pinned = consumer.pin.as_ref().map(|pin| pin.client.clone());
+    loop {
+        let mut slice = Slice {
+            parts,
+            pinned: pinned.as_ref(),
+            now_ns,
+            wall_ns,
+            capacity,
+            deliveries: Vec::with_capacity(picks.list.len() - at),
+        };
+        let batch = slice.distribute(
+            consumer,
+            (&picks.list, &mut at),
+            (&frames, &locations),
+            (&mut sent_to_current, fair_share),
+        )?;
+        capacity = slice.capacity;
+        // The slice stopped at a batch record: unpack it and continue with its messages.
+        let Some(batch) = batch else { return Ok(capacity) };
+        if unpacked_bytes >= MAX_UNPACKED_BYTES
+            || (unpacked_bytes > 0 && parts.clock.steady_ns() > now_ns + super::TURN_BUDGET_NS)
+        {
+            picks.unread.clear();
+            defer_from(consumer, picks, at, now_ns, StopReason::SliceFull);
+            break;
+        }
+        let position = picks.list[at].position;
+        let ready = consumer.unpacked.take_if(|ready| {
+            ready.0 == (position.index, position.ordinal) && ready.1.ordinal(position.part).is_some()
+        });
+        let Some(unpacked) = ready
+            .map(|ready| ready.1)
+            .or_else(|| Unpacked::try_new(&*parts.events, &batch, position.part))
+        else {
+            picks.compressed = locations[at].map(|(frame, _)| (position, frames[frame as usize].clone()));
+            defer_from(consumer, picks, at, now_ns, StopReason::NeedsRead);
+            break;
+        };
+        relocate(&picks.list[at..], &unpacked, frames.len(), &mut locations[at..]);
+        unpacked_bytes += unpacked.entry.len();
+        frames.push(unpacked.entry);
+    }
+    if sent_to_current > 0 {
+        consumer.waiting.rotate();
+    }
+    Ok(capacity)
+}
+
+/// Defers the picks from index `at` on to a later slice.
+fn defer_from(consumer: &mut Consumer, picks: &mut Picks, at: usize, now_ns: u64, stop: StopReason) {
+    let rest = &picks.list[at..];
+    consumer.put_back(rest);
+    picks.deferred_count += rest.iter().filter(|pick| pick.is_new).count() as u64;
+    // In a replay at the original pace, the next message is due. A rate limit still applies.
+    if consumer.pace.original_up_to.is_some() {
+        consumer.pace.not_before_ns = consumer.pace.not_before_ns.min(now_ns);
+    }
+    picks.list.truncate(at);
+    picks.stop = stop;
+}
+
+/// Location of a loaded message: the index of its frame (log entry or unpacked batch) and its ordinal there. `None` if it no
+/// longer exists.
+pub(super) type FrameLocation = Option<(u32, u32)>;
+
+/// Points the leading picks that belong to an unpacked batch at its new `frame`.
+fn relocate(picks: &[Pick], unpacked: &Unpacked, frame: usize, locations: &mut [FrameLocation]) {
+    let record = |pick: &Pick| (pick.position.index, pick.position.ordinal);
+    let first = picks.first().map(record);
+    for (pick, location) in picks.iter().zip(locations) {
+        match unpacked
+            .ordinal(pick.position.part)
+            .filter(|_| Some(record(pick)) == first)
+        {
+            Some(ordinal) => *location = Some((frame as u32, ordinal)),
+            None => break,
+        }
+    }
+}
+
+/// Returns the log entries that hold the picks, and each pick's location in them. Stops before the first entry that must be read
+/// from disk.
+pub(super) fn load(
+    parts: &EngineParts,
+    picks: &[Pick],
+    read: &Entries,
+) -> Result<(Vec<Bytes>, Vec<FrameLocation>), StorageError> {
+    let (mut frames, mut locations) = (Vec::new(), Vec::with_capacity(picks.len()));
+    let mut last = None;
+    for pick in picks {
+        let index = pick.position.index;
+        if last.is_none_or(|(last_index, _)| last_index != index) {
+            let entry = match read.get(&index) {
+                Some(entry) => entry.clone(),
+                None => match parts.log.get_cached(GroupId(parts.group), index) {
+                    Ok(stored) => Some(mainstem_raft::payload(&stored)),
+                    Err(StorageError::NotCached) => break,
+                    Err(StorageError::Missing { .. }) => None,
+                    Err(error) => return Err(error),
+                },
+            };
+            let frame = entry.map(|entry| {
+                frames.push(entry);
+                frames.len() as u32 - 1
+            });
+            last = Some((index, frame));
+        }
+        let frame = last.and_then(|(_, frame)| frame);
+        locations.push(frame.map(|frame| (frame, pick.position.ordinal)));
+    }
+    Ok((frames, locations))
+}
+
+fn delivery_of<'a>(
+    slice: &Slice<'a>,
+    consumer: &Consumer,
+    pick: &Pick,
+    (frame, native): (&'a Bytes, Native<'a>),
+) -> Delivery<'a> {
+    let headers_only = consumer.config.headers_only;
+    Delivery {
+        subject: native.subject,
+        headers: native.headers,
+        payload: if headers_only { &[] } else { native.payload },
+        payload_len: native.payload.len(),
+        headers_only,
+        frame,
+        timestamp_ns: pick.position.timestamp_ns,
+        stream_seq: pick.position.seq,
+        // Set in advance, because its length counts toward a request's byte limit.
+        consumer_seq: consumer.delivered.consumer + 1,
+        delivered: pick.count,
+        pending: pick.pending,
+        ack: consumer.takes_acks(),
+        lead: Leadership {
+            group: slice.parts.group,
+            term: slice.parts.term,
+        },
+        pinned: slice.pinned,
+    }
+}
+
+/// Collects deliveries for the current recipient, and flushes them together.
+struct Slice<'a> {
+    parts: &'a EngineParts,
+    pinned: Option<&'a PinnedClient>,
+    now_ns: u64,
+    wall_ns: u64,
+    capacity: DeliveryCapacity,
+    deliveries: Vec<Delivery<'a>>,
+}
+
+impl<'a> Slice<'a> {
+    /// Distributes the picks from index `at` on, until none is left or no recipient accepts more. Stops at a batch record, and
+    /// returns it for unpacking.
+    fn distribute(
+        &mut self,
+        consumer: &mut Consumer,
+        (picks, at): (&[Pick], &mut usize),
+        (frames, locations): (&'a [Bytes], &[FrameLocation]),
+        (sent_to_current, fair_share): (&mut u64, u64),
+    ) -> Result<Option<Batch<'a>>, StorageError> {
+        while let Some(pick) = picks.get(*at) {
+            let frame = locations[*at].map(|(frame, ordinal)| (&frames[frame as usize], ordinal));
+            let found = frame.map_or(Ok(EntryRecord::Omitted), |(frame, ordinal)| {
+                find(frame, ordinal as usize)
+            });
+            match (found, frame) {
+                (Ok(EntryRecord::Message(native)), Some((frame, _))) => {
+                    if consumer.dead.is_some() {
+                        let ttl_ns = self.parts.events.message_ttl_ns(native.headers);
+                        // With priorities, an expired message can follow an unexpired one, so check `max_age` here too.
+                        let dead = consumer.dead.as_ref().filter(|_| consumer.priorities.is_some());
+                        let max_age_ns = dead.and_then(|dead| dead.policy.max_age_ns);
+                        let ttl_ns = ttl_ns.into_iter().chain(max_age_ns).min();
+                        if consumer.is_expired(pick, ttl_ns, self.wall_ns) {
+                            consumer.discard_ready(pick, Cause::Expired, (self.now_ns, self.wall_ns));
+                            *at += 1;
+                            continue;
+                        }
+                    }
+                    if consumer
+                        .selector()
+                        .is_some_and(|selector| !selector.selects(native.headers))
+                    {
+                        consumer.decline(pick);
+                        *at += 1;
+                        continue;
+                    }
+                    let delivery = delivery_of(self, consumer, pick, (frame, native));
+                    if !self.offer(consumer, delivery, pick, sent_to_current, fair_share) {
+                        self.flush(consumer);
+                        consumer.put_back(&picks[*at..]);
+                        return Ok(None);
+                    }
+                }
+                (Ok(EntryRecord::Batch(batch)), _) => {
+                    self.flush(consumer);
+                    return Ok(Some(batch));
+                }
+                (Ok(_), _) => self.skip(consumer, pick),
+                // Flush the earlier messages, which are already recorded as delivered.
+                (Err(error), _) => {
+                    self.flush(consumer);
+                    consumer.put_back(&picks[*at..]);
+                    return Err(error);
+                }
+            }
+            *at += 1;
+        }
+        self.flush(consumer);
+        // Round-robin: the next message goes to the next request.
+        if *sent_to_current > 0 {
+            consumer.waiting.rotate();
+        }
+        Ok(None)
+    }
+
+    /// Offers a message to the current recipient. Returns `false` if no recipient accepts it.
+    fn offer(
+        &mut self,
+        consumer: &mut Consumer,
+        delivery: Delivery<'a>,
+        pick: &Pick,
+        sent_to_current: &mut u64,
+        fair_share: u64,
+    ) -> bool {
+        let is_accepted = match &mut consumer.push {
+            Some(push) => push.admit(delivery.subject),
+            None => self.assign_request(consumer, &delivery, pick, sent_to_current, fair_share),
+        };
+        if !is_accepted {
+            return false;
+        }
+        consumer.record_delivery(pick, self.now_ns, self.wall_ns);
+        if let (Some(owners), Some(request)) = (&mut consumer.owners, consumer.waiting.requests.front_mut()) {
+            if request.window.is_some() {
+                request.burst_bytes += delivery.headers.len() + delivery.payload.len();
+            }
+            let seqs = (pick.position.seq, consumer.delivered.consumer);
+            owners.assign(seqs, &request.to.subject, self.now_ns);
+        }
+        self.deliveries.push(delivery);
+        if let Some(request) = consumer
+            .waiting
+            .requests
+            .front()
+            .filter(|request| request.messages_left == 0 || request.burst_bytes >= MAX_BURST_BYTES)
+        {
+            let status = if request.messages_left == 0 {
+                request.completed()
+            } else {
+                Some(request.timeout())
+            };
+            self.end_request(consumer, status.as_ref());
+            *sent_to_current = 0;
+        }
+        true
+    }
+
+    /// Moves the request that gets this message to the front, and charges the message to it. Returns `false` if there is none.
+    fn assign_request(
+        &mut self,
+        consumer: &mut Consumer,
+        delivery: &Delivery<'a>,
+        pick: &Pick,
+        sent_to_current: &mut u64,
+        fair_share: u64,
+    ) -> bool {
+        if *sent_to_current >= fair_share && consumer.waiting.top_priority_count() > 1 {
+            self.flush(consumer);
+            consumer.waiting.rotate();
+            *sent_to_current = 0;
+        }
+        loop {
+            if *sent_to_current == 0 {
+                consumer.waiting.drop_unsubscribed_front(&*self.parts.events);
+            }
+            let Some(skipped) = consumer.first_eligible(pick) else {
+                return false;
+            };
+            if skipped > 0 {
+                self.flush(consumer);
+                consumer.waiting.requests.rotate_left(skipped);
+                *sent_to_current = 0;
+                continue;
+            }
+            let Some(request) = consumer.waiting.requests.front_mut() else {
+                return false;
+            };
+            if !request.reader.may_read(delivery.subject) {
+                self.end_request(consumer, Some(&Status::Denied));
+                *sent_to_current = 0;
+                continue;
+            }
+            let bytes = match request.bytes_left {
+                Some(_) => self.wire_bytes(&consumer.handle, delivery),
+                None => 0,
+            };
+            if request.take(bytes) {
+                request.reset_heartbeat(self.now_ns);
+                *sent_to_current += 1;
+                return true;
+            }
+            let status = request.too_large();
+            self.end_request(consumer, Some(&status));
+            *sent_to_current = 0;
+        }
+    }
+
+    fn wire_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'a>) -> u64 {
+        let own = delivery.subject.len() + delivery.headers.len() + delivery.payload.len();
+        own.saturating_add_signed(self.parts.events.added_bytes(consumer, delivery)) as u64
+    }
+
+    /// Flushes the front request's messages and ends it, with `status` if given.
+    fn end_request(&mut self, consumer: &mut Consumer, status: Option<&Status>) {
+        self.flush(consumer);
+        if let (Some(request), Some(status)) = (consumer.waiting.requests.pop_front(), status) {
+            self.parts.events.status(&request.to, &consumer.handle, status);
+        }
+    }
+
+    /// Skips a message that no longer exists.
+    fn skip(&mut self, consumer: &mut Consumer, pick: &Pick) {
+        let seq = pick.position.seq;
+        consumer.decline(pick);
+        if pick.is_new {
+            consumer.next_seq = consumer.next_seq.max(seq + 1);
+            consumer.last_per_subject.retain(|&listed| listed != seq);
+        } else if consumer.pending.remove(seq).is_some() {
+            consumer.delta.mark_abandoned(seq);
+        }
+    }
+
+    /// Sends the collected deliveries to the current recipient, and updates flow control and rate limiting.
+    fn flush(&mut self, consumer: &mut Consumer) {
+        if self.deliveries.is_empty() {
+            return;
+        }
+        let bytes = self.deliveries.iter().map(|delivery| {
+            OVERHEAD_BYTES + (delivery.subject.len() + delivery.headers.len() + delivery.payload.len()) as u64
+        });
+        let bytes: u64 = bytes.sum();
+        let events = &self.parts.events;
+        let to = match (&consumer.push, consumer.waiting.requests.front()) {
+            (Some(push), _) => &push.to,
+            (None, Some(request)) => &request.to,
+            (None, None) => return,
+        };
+        if events.deliver(to, &consumer.handle, &self.deliveries) == DeliveryCapacity::Full {
+            self.capacity = DeliveryCapacity::Full;
+        }
+        self.deliveries.clear();
+        let needs_acks = consumer.config.ack_policy == AckPolicy::FlowControl && consumer.ack_capacity() == 0;
+        if let Some(push) = &mut consumer.push {
+            if let Some(id) = push.flow.as_mut().and_then(|flow| flow.on_sent(bytes)) {
+                events.status(&push.to, &consumer.handle, &Status::FlowControl { id });
+            }
+            if needs_acks {
+                push.request_flow_control(&**events, &consumer.handle);
+            }
+            if push.next_heartbeat_ns.is_some() {
+                push.next_heartbeat_ns = Some(self.now_ns + consumer.config.idle_heartbeat_ns.max(0) as u64);
+            }
+        }
+        if consumer.config.rate_limit_bits_per_s > 0 {
+            let takes_ns =
+                u128::from(bytes) * 8 * 1_000_000_000 / u128::from(consumer.config.rate_limit_bits_per_s);
+            let from_ns = consumer.pace.not_before_ns.max(self.now_ns);
+            consumer.pace.not_before_ns = from_ns.saturating_add(u64::try_from(takes_ns).unwrap_or(u64::MAX));
+        }
+    }
+}

@@ -1,0 +1,410 @@
+//! Consumer timers: ack timeouts, request expiry, heartbeats and inactivity.
+
+use super::consumer::Consumer;
+use super::input::ConsumerKey;
+use super::{ConsumerEngine, Timer};
+use crate::command::Command;
+use crate::config::AckPolicy;
+use crate::dead_letters::Cause;
+use crate::events::{Advisory, ConsumerEvent, Status};
+
+/// Idle time after which a consumer without an inactivity threshold is deactivated.
+const IDLE_TIMEOUT_NS: u64 = 30_000_000_000;
+/// Above this many active consumers, those that never delivered are deactivated sooner: with very many queues, most are idle.
+const MANY_CONSUMERS: usize = 1024;
+const SHORT_IDLE_TIMEOUT_NS: u64 = 2_000_000_000;
+
+/// Minimum timer delay. Overdue dead messages are handled only when the consumer is served, so the timer repeats at this
+/// interval until then.
+const MIN_TIMER_DELAY_NS: u64 = 1_000_000;
+
+fn idle_timeout_ns(consumer: &Consumer, active_count: usize) -> u64 {
+    let is_untouched = consumer.delivered.consumer == 0 && !consumer.is_push() && consumer.waiting.is_empty();
+    match active_count > MANY_CONSUMERS && is_untouched {
+        true => SHORT_IDLE_TIMEOUT_NS,
+        false => IDLE_TIMEOUT_NS,
+    }
+}
+
+impl ConsumerEngine {
+    pub(super) fn run_timers(&mut self) {
+        while let Some(timer) = self.timers.pop(self.now_ns) {
+            match timer {
+                Timer::Consumer(key) if self.consumers.contains_key(&key) => self.tick(key),
+                // A queue whose staggered activation is due.
+                Timer::Consumer(key) => {
+                    self.ensure_active(key, false);
+                }
+                Timer::Expire(stream) => self.expire(stream),
+                Timer::Deadline(stream) => self.check_deadlines(stream),
+                Timer::Progress => self.flush_progress(),
+            }
+        }
+    }
+
+    pub(super) fn tick(&mut self, key: ConsumerKey) {
+        self.expire_pause(key);
+        self.expire_pin(key);
+        self.redeliver_expired(key);
+        self.requeue_abandoned(key);
+        self.check_single_active(key);
+        self.check_unused(key);
+        self.check_interest(key);
+        self.expire_requests(key);
+        self.send_heartbeats(key);
+        if self.retire_if_idle(key) {
+            return;
+        }
+        self.make_ready(key);
+        self.arm_timer(key);
+    }
+
+    /// Sets the consumer's timer to its earliest deadline.
+    pub(super) fn arm_timer(&mut self, key: ConsumerKey) {
+        let active_count = self.consumers.len();
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        if let Some(push) = &mut consumer.push {
+            if push.active {
+                push.wait = None;
+            } else if push.wait.is_none() {
+                let waiters = self.parts.registry.awaited();
+                push.wait = Some(waiters.wait(&push.to, key, &self.parts.inbox));
+                // Check again, in case a subscription arrived just before the registration.
+                push.next_check_ns = self.now_ns;
+            }
+        }
+        let push = consumer.push.as_ref();
+        let not_before_ns = consumer.pace.not_before_ns;
+        let idle_ns = consumer
+            .inactive_threshold_ns()
+            .unwrap_or_else(|| idle_timeout_ns(consumer, active_count));
+        let dead_ns = consumer.dead.as_ref().and_then(|dead| dead.next_time());
+        let resume_ns = consumer.is_paused.then(|| {
+            let left_ns = consumer
+                .config
+                .pause_until_ns
+                .saturating_sub(self.parts.clock.wall_ns());
+            self.now_ns.saturating_add(left_ns.max(MIN_TIMER_DELAY_NS))
+        });
+        let may_retire = !consumer.is_paused || consumer.inactive_threshold_ns().is_some();
+        let times = [
+            resume_ns,
+            consumer.pin_deadline(),
+            consumer.pending.next_deadline(),
+            consumer.owners.as_ref().and_then(|owners| owners.next_check()),
+            consumer
+                .single_active
+                .as_ref()
+                .and_then(|single_active| single_active.next_check()),
+            dead_ns.map(|at_ns| at_ns.max(self.now_ns + MIN_TIMER_DELAY_NS)),
+            consumer.waiting.next_time(),
+            push.map(|push| push.next_check_ns),
+            push.filter(|push| push.active)
+                .and_then(|push| push.next_heartbeat_ns),
+            (not_before_ns > self.now_ns).then_some(not_before_ns),
+            may_retire.then_some(consumer.last_used_ns.saturating_add(idle_ns).max(self.now_ns + 1)),
+        ];
+        let at_ns = times.into_iter().flatten().min();
+        self.timers.set(Timer::Consumer(key), at_ns);
+    }
+
+    fn expire_pause(&mut self, key: ConsumerKey) {
+        if let Some(consumer) = self.consumers.get_mut(&key)
+            && consumer.is_paused
+            && consumer.config.pause_until_ns <= self.parts.clock.wall_ns()
+        {
+            consumer.is_paused = false;
+            let event = ConsumerEvent::Pause {
+                is_paused: false,
+                until_ns: consumer.config.pause_until_ns,
+            };
+            event.announce(&*self.parts.events, &consumer.handle);
+        }
+    }
+
+    /// Requeues or abandons the messages whose ack wait has ended.
+    fn redeliver_expired(&mut self, key: ConsumerKey) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        for seq in consumer.pending.expired(self.now_ns) {
+            self.requeue(key, seq);
+        }
+    }
+
+    /// Queues a message for redelivery, or abandons or dead-letters it at the delivery limit.
+    pub(super) fn requeue(&mut self, key: ConsumerKey, seq: u64) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let Some(count) = consumer.pending.get(seq).map(|unacked| unacked.count) else {
+            return;
+        };
+        if consumer.is_dead(seq) {
+            return;
+        }
+        let policy = consumer.dead.as_ref().map(|dead| dead.policy);
+        let max_deliver = policy.and_then(|policy| policy.max_deliver);
+        if max_deliver.is_some_and(|max| count >= max) {
+            consumer.discard_pending(seq, Cause::DeliveryLimit, None);
+            self.dirty.insert(key);
+            self.make_ready(key);
+        } else if consumer.max_deliver().is_some_and(|max| count >= max) {
+            self.abandon(key, seq, count);
+        } else {
+            if let Some(dead) = &mut consumer.dead {
+                dead.requeue(seq);
+            }
+            if let Some(priorities) = &mut consumer.priorities {
+                priorities.requeue(seq);
+            }
+            consumer.pending.queue(seq);
+            if let Some(owners) = &mut consumer.owners {
+                owners.release(seq);
+            }
+            self.make_ready(key);
+        }
+    }
+
+    /// Stops delivering a message that reached the delivery limit, and emits an advisory.
+    pub(super) fn abandon(&mut self, key: ConsumerKey, seq: u64, deliveries: u64) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        consumer.pending.remove(seq);
+        consumer.mark_exhausted(seq);
+        consumer.delta.mark_abandoned(seq);
+        self.dirty.insert(key);
+        consumer.update_ack_floor();
+        let handle = consumer.handle.clone();
+        self.parts.events.advisory(
+            handle.stream().account(),
+            Advisory::MaxDeliver {
+                stream: handle.stream().name().clone(),
+                consumer: handle.name().clone(),
+                stream_seq: seq,
+                deliveries,
+            },
+        );
+        // This frees capacity under `max_ack_pending`.
+        self.make_ready(key);
+    }
+
+    /// Checks interest immediately, after a subscription that may match the deliver subject.
+    pub(super) fn on_subscribed(&mut self, key: ConsumerKey) {
+        if let Some(push) = self
+            .consumers
+            .get_mut(&key)
+            .and_then(|consumer| consumer.push.as_mut())
+        {
+            push.next_check_ns = self.now_ns;
+            self.tick(key);
+        }
+    }
+
+    pub(super) fn check_interest(&mut self, key: ConsumerKey) {
+        let consumers = self.consumers.len();
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let Some(push) = consumer
+            .push
+            .as_mut()
+            .filter(|push| push.next_check_ns <= self.now_ns)
+        else {
+            return;
+        };
+        let active = self.parts.events.has_interest(&push.to.account, &push.to.subject);
+        if active || push.active {
+            consumer.last_used_ns = self.now_ns;
+        }
+        if active && !push.active && consumer.config.idle_heartbeat_ns > 0 {
+            push.next_heartbeat_ns = Some(self.now_ns + consumer.config.idle_heartbeat_ns as u64);
+        }
+        push.record_interest(active, self.now_ns, consumers);
+    }
+
+    /// Ends pull requests that have expired, or are no longer permitted.
+    pub(super) fn expire_requests(&mut self, key: ConsumerKey) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let (now_ns, events, handle) = (self.now_ns, &self.parts.events, &consumer.handle);
+        let generation = events.access_generation();
+        if consumer.waiting.authorized.replace(generation) != Some(generation) {
+            let requests = &mut consumer.waiting.requests;
+            requests.retain_mut(|request| {
+                let reader = events.authorize_pull(&request.to, handle, &consumer.config, &request.requester);
+                reader.map(|reader| request.reader = reader).is_some()
+            });
+        }
+        if !consumer.waiting.is_due(now_ns) {
+            return;
+        }
+        consumer.waiting.requests.retain(|request| {
+            if !request.is_expired(now_ns) {
+                return true;
+            }
+            events.status(&request.to, handle, &request.timeout());
+            false
+        });
+    }
+
+    fn send_heartbeats(&mut self, key: ConsumerKey) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let (now_ns, events, handle) = (self.now_ns, &self.parts.events, &consumer.handle);
+        let mut heartbeat = Status::Heartbeat {
+            last_consumer_seq: consumer.delivered.consumer,
+            last_stream_seq: consumer.next_seq.saturating_sub(1),
+            stalled: None,
+        };
+        if consumer.waiting.is_due(now_ns) {
+            consumer.waiting.requests.retain_mut(|request| {
+                if request.next_heartbeat_ns.is_none_or(|due| due > now_ns) {
+                    return true;
+                }
+                // End a `no_wait` request instead: it would only be waiting for acks to free capacity.
+                if request.is_satisfied() {
+                    events.status(&request.to, handle, &Status::NoMessages);
+                    return false;
+                }
+                events.status(&request.to, handle, &heartbeat);
+                request.reset_heartbeat(now_ns);
+                true
+            });
+            consumer.waiting.refresh();
+        }
+        let Some(push) = consumer.push.as_mut().filter(|push| push.active) else {
+            return;
+        };
+        if push.next_heartbeat_ns.is_some_and(|due| due <= now_ns) {
+            if let Status::Heartbeat { stalled, .. } = &mut heartbeat {
+                *stalled = push.stalled();
+            }
+            if push.authorize(&**events, handle, &consumer.config) {
+                events.status(&push.to, handle, &heartbeat);
+                if consumer.config.ack_policy == AckPolicy::FlowControl && !consumer.pending.is_empty() {
+                    push.request_flow_control(&**events, handle);
+                }
+            }
+            push.next_heartbeat_ns = Some(now_ns + consumer.config.idle_heartbeat_ns as u64);
+        }
+    }
+
+    /// Deactivates an idle consumer, or deletes it if it has an inactivity threshold. Returns whether it did either, or the
+    /// consumer was already inactive.
+    fn retire_if_idle(&mut self, key: ConsumerKey) -> bool {
+        let active_count = self.consumers.len();
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return true;
+        };
+        let is_used = match &consumer.push {
+            Some(push) => push.active,
+            None => {
+                consumer.waiting.drop_unsubscribed(&*self.parts.events);
+                !consumer.waiting.is_empty()
+            }
+        };
+        // The clients of a migrated consumer cannot connect before its stream is complete.
+        let is_importing = |view: &mut crate::machine::View| {
+            view.stream(key.0)
+                .is_some_and(|stream| stream.config.is_importing())
+        };
+        if is_used || (consumer.inactive_threshold_ns().is_some() && self.parts.machine.with(is_importing)) {
+            consumer.last_used_ns = self.now_ns;
+            return false;
+        }
+        let idle_ns = self.now_ns.saturating_sub(consumer.last_used_ns);
+        match consumer.inactive_threshold_ns() {
+            Some(threshold_ns) => {
+                // Clients may still be processing deliveries, so the threshold starts at the last ack deadline.
+                let last_ns = consumer.pending.last_deadline().unwrap_or(0);
+                let busy = !consumer.is_push() && last_ns.saturating_add(threshold_ns) > self.now_ns;
+                if idle_ns < threshold_ns || busy {
+                    if busy {
+                        consumer.last_used_ns = consumer.last_used_ns.max(last_ns);
+                    }
+                    return false;
+                }
+                self.delete_unused(key);
+                true
+            }
+            None => {
+                if idle_ns < idle_timeout_ns(consumer, active_count) {
+                    return false;
+                }
+                // Deactivating would lose uncommitted progress.
+                let is_committed = consumer.delta.is_empty() && self.proposal.is_none();
+                let is_due = consumer
+                    .dead
+                    .as_ref()
+                    .is_some_and(|dead| dead.next_time().is_some());
+                let is_idle = !is_due
+                    && !consumer.is_paused
+                    && consumer.pin.is_none()
+                    && consumer.pending.is_empty()
+                    && consumer.last_per_subject.is_empty()
+                    && !consumer.is_push()
+                    && !consumer.release_reservation()
+                    && consumer.exhausted.is_empty();
+                if is_committed && is_idle {
+                    self.deactivate(key);
+                    return true;
+                }
+                consumer.last_used_ns = self.now_ns;
+                if !consumer.delta.is_empty() {
+                    self.dirty.insert(key);
+                }
+                false
+            }
+        }
+    }
+
+    fn delete_unused(&mut self, key: ConsumerKey) {
+        let (stream, consumer) = key;
+        // The outcome is not awaited: success shows up as a state machine change.
+        drop(
+            self.parts
+                .proposals
+                .submit_in_term(&Command::DeleteConsumer { stream, consumer }, self.parts.term),
+        );
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.last_used_ns = self.now_ns;
+            let handle = consumer.handle.clone();
+            let (stream, name) = (handle.stream().name().clone(), handle.name().clone());
+            let deleted = Advisory::ConsumerDeleted {
+                stream,
+                consumer: name,
+            };
+            self.parts.events.advisory(handle.stream().account(), deleted);
+        }
+        self.arm_timer(key);
+    }
+
+    /// Drops a consumer's runtime state.
+    pub(crate) fn deactivate(&mut self, key: ConsumerKey) {
+        let Some(consumer) = self.consumers.remove(&key) else {
+            return;
+        };
+        self.parts
+            .machine
+            .with(|view| view.set_activity(key.0, key.1, consumer.activity));
+        let name = (key.0, Box::from(&**consumer.handle.name()));
+        // Another consumer may have the name by now.
+        if self.names.get(&name) == Some(&key) {
+            self.names.remove(&name);
+        }
+        if let Some(keys) = self.by_stream.get_mut(&key.0) {
+            keys.retain(|other| *other != key);
+            if keys.is_empty() {
+                self.by_stream.remove(&key.0);
+            }
+        }
+        self.timers.set(Timer::Consumer(key), None);
+        self.dirty.remove(&key);
+    }
+}

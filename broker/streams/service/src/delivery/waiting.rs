@@ -1,0 +1,344 @@
+//! Pull requests that are waiting for messages.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use mainstem_core::auth::Reader;
+
+use crate::events::{Selector, Status, StreamEvents, Target};
+use crate::types::{PullPriority, PullRequest, Window};
+
+/// A pull request that is waiting for messages.
+#[derive(Debug)]
+pub(super) struct WaitingPull {
+    pub(super) to: Target,
+    pub(super) requester: Bytes,
+    pub(super) reader: Reader,
+    /// Requests with a higher value are served first; lower ones get only what is left.
+    pub(super) effective_priority: i64,
+    pub(super) priority: Option<Box<PullPriority>>,
+    pub(super) is_bare: bool,
+    /// Restricts the request to matching messages of its queue.
+    pub(super) selector: Option<Selector>,
+    /// Remaining messages of the requested batch.
+    pub(super) messages_left: u64,
+    /// Remaining byte budget; `None`: unlimited.
+    pub(super) bytes_left: Option<u64>,
+    /// Number of messages delivered so far.
+    pub(super) delivered: u64,
+    /// Bytes sent since its reader last pulled.
+    pub(super) burst_bytes: usize,
+    pub(super) no_wait: bool,
+    pub(super) expires_ns: Option<u64>,
+    pub(super) heartbeat_ns: u64,
+    /// Monotonic time of the next heartbeat; `None` if none were requested.
+    pub(super) next_heartbeat_ns: Option<u64>,
+    /// A queue reader's window, with a hash of its inbox. The hash speeds up the search for this request that each further pull
+    /// makes.
+    pub(super) window: Option<(Window, u64)>,
+}
+
+impl WaitingPull {
+    /// Time of the request's expiry or next heartbeat, whichever is first.
+    fn next_time(&self) -> Option<u64> {
+        self.expires_ns.into_iter().chain(self.next_heartbeat_ns).min()
+    }
+
+    pub(super) fn is_expired(&self, now_ns: u64) -> bool {
+        self.expires_ns.is_some_and(|expires| expires <= now_ns)
+    }
+
+    /// Whether this `no_wait` request should end when messages run out. Its expiry only bounds the wait for the first message.
+    pub(super) fn is_satisfied(&self) -> bool {
+        self.no_wait && (self.expires_ns.is_none() || self.delivered > 0)
+    }
+
+    /// Charges a message of `bytes` to the request. Returns `false` if it exceeds the remaining byte budget.
+    pub(super) fn take(&mut self, bytes: u64) -> bool {
+        if let Some(left) = &mut self.bytes_left {
+            let Some(remaining) = left.checked_sub(bytes) else {
+                return false;
+            };
+            *left = remaining;
+            if remaining == 0 {
+                self.messages_left = 1;
+            }
+        }
+        self.messages_left -= 1;
+        self.delivered += 1;
+        true
+    }
+
+    /// Restarts the heartbeat interval after a heartbeat or message was sent.
+    pub(super) fn reset_heartbeat(&mut self, now_ns: u64) {
+        if self.heartbeat_ns > 0 {
+            self.next_heartbeat_ns = Some(now_ns + self.heartbeat_ns);
+        }
+    }
+
+    /// Whether both requests come from the same reader.
+    pub(super) fn is_same_reader(&self, other: &Self) -> bool {
+        let hash = |request: &Self| request.window.map(|(_, hash)| hash);
+        hash(self) == hash(other) && self.to.subject == other.to.subject
+    }
+
+    /// Merges a further request of the same reader, whose `credit` limits their combined batch.
+    pub(super) fn merge(&mut self, other: &Self, credit: u64) {
+        self.messages_left += other.messages_left.min(credit.saturating_sub(self.messages_left));
+        self.expires_ns = self.expires_ns.max(other.expires_ns);
+        self.window = other.window;
+        self.burst_bytes = 0;
+    }
+
+    /// The status for a request that ends before its batch is complete.
+    pub(super) fn timeout(&self) -> Status {
+        Status::RequestTimeout {
+            messages: self.messages_left,
+            bytes: self.bytes_left.unwrap_or(0),
+        }
+    }
+
+    /// The status for a request that ends because the node stops.
+    pub(super) fn shutdown(&self) -> Status {
+        Status::ServerShutdown {
+            messages: self.messages_left,
+            bytes: self.bytes_left.unwrap_or(0),
+        }
+    }
+
+    /// The unfulfilled part of the request, for resubmission to the next leader.
+    pub(super) fn remainder(&self, now_ns: u64) -> PullRequest {
+        let left_ns = |expires_ns: u64| expires_ns.saturating_sub(now_ns).max(1);
+        let expires_ns = match self.is_satisfied() {
+            true => 0,
+            false => self.expires_ns.map_or(0, left_ns),
+        };
+        PullRequest {
+            batch: self.messages_left,
+            expires_ns,
+            no_wait: self.no_wait,
+            max_bytes: self.bytes_left.unwrap_or(0),
+            // A heartbeat interval may be at most half of the remaining expiry.
+            idle_heartbeat_ns: self.heartbeat_ns.min(expires_ns / 2),
+            reply: self.to.subject.clone(),
+            requester: self.requester.clone(),
+            window: self.window.map(|(window, _)| window),
+            priority: self.priority.clone(),
+            is_bare: self.is_bare,
+        }
+    }
+
+    /// The status for a request whose batch is complete with byte budget left over; otherwise `None`.
+    pub(super) fn completed(&self) -> Option<Status> {
+        let bytes = self.bytes_left.filter(|&bytes| bytes > 0)?;
+        Some(Status::BatchCompleted {
+            messages: self.messages_left,
+            bytes,
+        })
+    }
+
+    pub(super) fn too_large(&self) -> Status {
+        Status::MessageTooLarge {
+            messages: self.messages_left,
+            bytes: self.bytes_left.unwrap_or(0),
+        }
+    }
+}
+
+/// A consumer's waiting pull requests, in the order in which they are served.
+#[derive(Debug, Default)]
+pub(super) struct PullQueue {
+    pub(super) requests: VecDeque<WaitingPull>,
+    /// Lower bound on the next expiry or heartbeat of any request; `None`: never.
+    due_ns: Option<u64>,
+    /// Whether any request may have `no_wait` set.
+    pub(super) any_no_wait: bool,
+    /// The [generation](StreamEvents::access_generation) in which all requests were last authorized.
+    pub(super) authorized: Option<u64>,
+}
+
+impl PullQueue {
+    pub(super) fn push(&mut self, request: WaitingPull) {
+        self.due_ns = self.due_ns.into_iter().chain(request.next_time()).min();
+        self.any_no_wait |= request.no_wait;
+        let before = self
+            .requests
+            .iter()
+            .rposition(|queued| queued.effective_priority >= request.effective_priority);
+        self.requests.insert(before.map_or(0, |at| at + 1), request);
+    }
+
+    /// Number of requests with the same priority as the first, which share the messages.
+    pub(super) fn top_priority_count(&self) -> usize {
+        match (self.requests.front(), self.requests.back()) {
+            (Some(first), Some(last)) if first.effective_priority != last.effective_priority => {
+                let is_peer = |queued: &&WaitingPull| queued.effective_priority == first.effective_priority;
+                self.requests.iter().take_while(is_peer).count()
+            }
+            _ => self.requests.len(),
+        }
+    }
+
+    /// Moves the first request behind the others of its priority.
+    pub(super) fn rotate(&mut self) {
+        let top_priority_count = self.top_priority_count();
+        if top_priority_count > 1
+            && let Some(first) = self.requests.pop_front()
+        {
+            self.requests.insert(top_priority_count - 1, first);
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    /// Total messages that the requests still want, capped at `max`.
+    pub(super) fn wanted(&self, max: u64) -> u64 {
+        let mut sum = 0_u64;
+        for request in &self.requests {
+            sum = sum.saturating_add(request.messages_left);
+            if sum >= max {
+                return max;
+            }
+        }
+        sum
+    }
+
+    /// Lower bound on the time of the next expiry or heartbeat.
+    pub(super) fn next_time(&self) -> Option<u64> {
+        self.due_ns.filter(|_| !self.requests.is_empty())
+    }
+
+    pub(super) fn is_due(&self, now_ns: u64) -> bool {
+        self.next_time().is_some_and(|due_ns| due_ns <= now_ns)
+    }
+
+    /// Recomputes `due_ns` and `any_no_wait`.
+    pub(super) fn refresh(&mut self) {
+        self.due_ns = self.requests.iter().filter_map(WaitingPull::next_time).min();
+        self.any_no_wait = self.requests.iter().any(|request| request.no_wait);
+    }
+
+    /// Drops requests from the front until one's inbox has a subscriber.
+    pub(super) fn drop_unsubscribed_front(&mut self, events: &dyn StreamEvents) {
+        while let Some(request) = self.requests.front()
+            && !events.has_interest(&request.to.account, &request.to.subject)
+        {
+            self.requests.pop_front();
+        }
+    }
+
+    /// Drops all requests whose inbox has no subscriber.
+    pub(super) fn drop_unsubscribed(&mut self, events: &dyn StreamEvents) {
+        self.requests
+            .retain(|request| events.has_interest(&request.to.account, &request.to.subject));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(left: u64, expires_ns: u64, heartbeat_ns: Option<u64>) -> WaitingPull {
+        WaitingPull {
+            to: Target {
+                account: "A".into(),
+                subject: bytes::Bytes::from_static(b"inbox"),
+            },
+            requester: Bytes::new(),
+            reader: Reader::default(),
+            effective_priority: 0,
+            selector: None,
+            priority: None,
+            is_bare: false,
+            messages_left: left,
+            bytes_left: None,
+            delivered: 0,
+            burst_bytes: 0,
+            no_wait: false,
+            expires_ns: Some(expires_ns),
+            heartbeat_ns: 0,
+            next_heartbeat_ns: heartbeat_ns,
+            window: None,
+        }
+    }
+
+    #[test]
+    fn a_queue_knows_when_the_next_request_is_due() {
+        let mut queue = PullQueue::default();
+        assert_eq!(queue.next_time(), None);
+        queue.push(request(1, 50, None));
+        queue.push(request(1, 70, Some(20)));
+        queue.push(request(1, 60, None));
+        assert_eq!(queue.next_time(), Some(20));
+        assert!(queue.is_due(20) && !queue.is_due(19));
+        queue.requests.remove(1);
+        queue.refresh();
+        assert_eq!(queue.next_time(), Some(50));
+        queue.requests.clear();
+        assert_eq!(queue.next_time(), None);
+    }
+
+    #[test]
+    fn highest_priority_requests_rotate_ahead_of_others() {
+        let mut queue = PullQueue::default();
+        for (left, effective_priority) in [(1, 0), (2, 5), (3, 0), (4, 5), (5, -1)] {
+            let request = request(left, 1, None);
+            queue.push(WaitingPull {
+                effective_priority,
+                ..request
+            });
+        }
+        let order = |queue: &PullQueue| {
+            queue
+                .requests
+                .iter()
+                .map(|queued| queued.messages_left)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            (order(&queue), queue.top_priority_count()),
+            (vec![2, 4, 1, 3, 5], 2)
+        );
+        queue.rotate();
+        assert_eq!(order(&queue), [4, 2, 1, 3, 5]);
+        queue.requests.drain(..2);
+        queue.rotate();
+        assert_eq!(order(&queue), [3, 1, 5]);
+    }
+
+    #[test]
+    fn remainder_keeps_the_unfulfilled_demand() {
+        let mut waiting = request(3, 100, None);
+        waiting.heartbeat_ns = 40;
+        let remaining = waiting.remainder(90);
+        assert_eq!(
+            (remaining.batch, remaining.expires_ns, remaining.idle_heartbeat_ns),
+            (3, 10, 5)
+        );
+        assert_eq!(waiting.remainder(200).expires_ns, 1, "0 would be for ever");
+        (waiting.no_wait, waiting.delivered) = (true, 1);
+        assert_eq!(
+            waiting.remainder(90).expires_ns,
+            0,
+            "it has waited for its first message"
+        );
+        waiting.expires_ns = None;
+        assert_eq!(waiting.remainder(90).expires_ns, 0);
+    }
+
+    #[test]
+    fn wanted_is_capped() {
+        let mut queue = PullQueue::default();
+        queue.push(request(3, 1, None));
+        queue.push(request(u64::MAX, 1, None));
+        assert_eq!((queue.wanted(2), queue.wanted(10)), (2, 10));
+        queue.requests.pop_back();
+        assert_eq!(queue.wanted(10), 3);
+    }
+}

@@ -1,0 +1,430 @@
+//! Callbacks from the stream service to the frontends: the reverse direction of [`Streams`](crate::Streams).
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use mainstem_core::auth::Reader;
+use mainstem_record::{Batch, Native};
+
+use crate::Leadership;
+use crate::config::{ConsumerConfig, StreamConfig};
+use crate::dead_letters::{Cause, DeadLetters, QueuePolicy};
+use crate::error::Error;
+use crate::handle::{ConsumerRef, StreamRef};
+use crate::types::{ClusterInfo, ConsumerInput, PinnedClient};
+
+/// Identifies the frontend that published a message and receives its outcome. Not stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct FrontId(pub u8);
+
+impl FrontId {
+    pub const NATS: Self = Self(0);
+    pub const MQTT: Self = Self(1);
+    pub const AMQP: Self = Self(2);
+    pub const STOMP: Self = Self(3);
+    /// Dead letters of queues.
+    pub const QUEUES: Self = Self(5);
+    pub const KAFKA: Self = Self(4);
+    /// Durable routing, which passes outcomes on to the frontends.
+    pub const ROUTER: Self = Self(6);
+
+    /// Whether the frontend needs every ticket returned, even for unknown outcomes and `no_ack` streams. NATS clients instead
+    /// time out, and treat a missing response as an unknown outcome.
+    pub(crate) fn wants_all_outcomes(self) -> bool {
+        self != Self::NATS
+    }
+}
+
+/// Receives deliveries and events from the stream service. Called from the service's tasks, so methods must not block.
+pub trait StreamEvents: Send + Sync + 'static {
+    /// Sends messages to one recipient, in order. Returns whether more may follow immediately.
+    fn deliver(&self, to: &Target, consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> DeliveryCapacity;
+
+    /// Sends a status message to a pull request or push consumer.
+    fn status(&self, to: &Target, consumer: &ConsumerRef, status: &Status);
+
+    /// Bytes that the frontend adds to a delivery. They count toward a request's byte limit.
+    fn added_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'_>) -> isize;
+
+    /// Whether the subject has a subscriber.
+    fn has_interest(&self, account: &str, subject: &[u8]) -> bool;
+
+    /// Whether the user who published a schedule may still use the target and the source in its headers.
+    fn may_fire(&self, _account: &str, _owner: &str, _headers: &[u8]) -> bool {
+        true
+    }
+
+    /// Authorizes a push consumer. Returns the recipients that would lose a message that they may not read; the consumer pauses
+    /// before such a message.
+    ///
+    /// # Errors
+    /// The reason that permissions forbid any delivery now. The consumer is paused meanwhile.
+    fn authorize_push(
+        &self,
+        _to: &Target,
+        _consumer: &ConsumerRef,
+        _config: &ConsumerConfig,
+    ) -> Result<Vec<Reader>, String> {
+        Ok(Vec::new())
+    }
+
+    /// Authorizes a pull by its [`requester`](crate::PullRequest::requester). The pull ends before a message that the returned
+    /// reader may not read. `None` if the pull is refused, in which case the frontend has responded to it.
+    fn authorize_pull(
+        &self,
+        _to: &Target,
+        _consumer: &ConsumerRef,
+        _config: &ConsumerConfig,
+        _requester: &[u8],
+    ) -> Option<Reader> {
+        Some(Reader::default())
+    }
+
+    /// Changes whenever waiting pulls must be authorized again.
+    fn access_generation(&self) -> u64 {
+        0
+    }
+
+    /// Reports the outcomes of one frontend's publishes in an account, in log order and once per ticket. Unknown outcomes are
+    /// reported as [`Error::OutcomeUnknown`], except to [`FrontId::NATS`]. Publishes without a ticket are not reported. This may
+    /// run inside the call that submits publishes, so further publishing must be left to another task.
+    fn published(&self, front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>);
+
+    /// Confirms to `reply` that an acknowledgement is committed.
+    fn confirmed(&self, account: &str, reply: Bytes);
+
+    /// Forwards a client's pull or acknowledgement to the node that now leads the consumer's group.
+    fn forward_to_leader(&self, consumer: &ConsumerRef, request: ConsumerInput);
+
+    /// A stream was created or reconfigured, or deleted (`None`). Also called for each stream during the start, and may repeat.
+    fn stream_changed(&self, _stream: &StreamRef, _config: Option<&Arc<StreamConfig>>) {}
+
+    /// Another node [enforces](crate::Streams::enforce) the routes that the stream holds. Completes once they apply here.
+    fn catch_up(&self, _stream: &StreamRef) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Publishes an advisory for the account's operators.
+    fn advisory(&self, account: &str, advisory: Advisory);
+
+    /// Like an advisory, but for the operators of the whole cluster too.
+    fn cluster_event(&self, _event: ClusterEvent<'_>) {}
+
+    /// The queue policy for this stream, if it is a queue.
+    fn queue_policy(&self, stream: &StreamConfig) -> QueuePolicy {
+        let _ = stream;
+        QueuePolicy::default()
+    }
+
+    /// The subjects of a queue's priorities except the lowest, highest first. Empty for a plain FIFO queue.
+    fn priority_subjects(&self, stream: &StreamConfig) -> Vec<Box<str>> {
+        let _ = stream;
+        Vec::new()
+    }
+
+    /// The consumer priority of the queue reader at `inbox`. Lower priorities get only the messages that higher ones have no
+    /// credit for.
+    fn reader_priority(&self, inbox: &[u8]) -> i64 {
+        let _ = inbox;
+        0
+    }
+
+    /// The selector of the queue reader at `inbox`; `None` if it takes all messages. Rejected messages stay for other readers.
+    fn selector(&self, inbox: &[u8]) -> Option<Selector> {
+        let _ = inbox;
+        None
+    }
+
+    /// The per-message TTL in these headers, if any.
+    fn message_ttl_ns(&self, headers: &[u8]) -> Option<u64> {
+        let _ = headers;
+        None
+    }
+
+    /// Reports that `count` messages of a queue died of `cause`.
+    fn on_dead_messages(&self, queue: &ConsumerRef, cause: Cause, count: u64) {
+        let _ = (queue, cause, count);
+    }
+
+    /// Reports that a queue has been unused for its [timeout](QueuePolicy::unused_ns).
+    fn on_queue_unused(&self, queue: &ConsumerRef) {
+        let _ = queue;
+    }
+
+    /// Takes the dead messages of a queue that has a [dead-letter target](QueuePolicy::has_dead_letter_target).
+    fn dead_letters(&self, letters: DeadLetters) {
+        drop(letters);
+    }
+
+    /// Unpacks a batch record: visits its messages in order from offset `from`, until `visit` breaks. Unreadable messages are
+    /// skipped.
+    fn unpack(
+        &self,
+        batch: &Batch<'_>,
+        from: u32,
+        visit: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
+    ) {
+        let _ = (batch, from, visit);
+    }
+
+    /// Like [`unpack`](StreamEvents::unpack), but for an async task. Returns `false` if decompression would take too long there;
+    /// `unpack` is then called on a reader thread.
+    fn try_unpack(
+        &self,
+        batch: &Batch<'_>,
+        from: u32,
+        visit: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
+    ) -> bool {
+        self.unpack(batch, from, visit);
+        true
+    }
+
+    /// Rewrites a batch's data without the messages at the ascending offsets `deleted`; the others keep their offsets. `None` if
+    /// the result would be no smaller. Called by the log cleaner.
+    fn compact_batch(&self, batch: &Batch<'_>, deleted: &[u64]) -> Option<Vec<u8>> {
+        let _ = (batch, deleted);
+        None
+    }
+}
+
+/// A predicate on a message's header block that selects the messages for a queue reader.
+#[derive(Clone)]
+pub struct Selector(Arc<Selects>);
+
+type Selects = dyn Fn(&[u8]) -> bool + Send + Sync;
+
+impl Selector {
+    pub fn new(selects: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(selects))
+    }
+
+    pub fn selects(&self, headers: &[u8]) -> bool {
+        (self.0)(headers)
+    }
+}
+
+impl std::fmt::Debug for Selector {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Selector")
+    }
+}
+
+/// The future response of a frontend to a call from its counterpart on another node.
+pub type CallResponse = std::pin::Pin<Box<dyn Future<Output = Option<Bytes>> + Send>>;
+
+/// Whether a recipient's buffer can take more deliveries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeliveryCapacity {
+    /// More may follow at once.
+    Available,
+    /// The deliveries were accepted, but the buffer is above its high-water mark: pause briefly.
+    Full,
+}
+
+/// The recipient of deliveries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    pub account: Arc<str>,
+    /// Inbox of a pull request, or the deliver subject of a push consumer.
+    pub subject: Bytes,
+}
+
+/// One message for a consumer.
+#[derive(Clone, Copy, Debug)]
+pub struct Delivery<'a> {
+    /// The subject that the message was published to.
+    pub subject: &'a [u8],
+    /// The header block as it was published; empty: none.
+    pub headers: &'a [u8],
+    /// Empty for a headers-only consumer.
+    pub payload: &'a [u8],
+    /// Length of the stored payload, even if it is omitted.
+    pub payload_len: usize,
+    pub headers_only: bool,
+    /// The buffer that `subject`, `headers` and `payload` point into, so that large payloads can be sent without a copy.
+    pub frame: &'a Bytes,
+    pub timestamp_ns: u64,
+    pub stream_seq: u64,
+    pub consumer_seq: u64,
+    /// Delivery count, including this one.
+    pub delivered: u64,
+    /// Number of messages that remain for the consumer after this one.
+    pub pending: u64,
+    /// Whether the consumer expects an acknowledgement.
+    pub ack: bool,
+    /// The group and leader term of this delivery.
+    pub lead: Leadership,
+    pub pinned: Option<&'a PinnedClient>,
+}
+
+/// A status message for a pull request or push consumer. Numbers are NATS status codes; `messages` and `bytes` are the request's
+/// unfulfilled demand.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// 100: idle heartbeat. `stalled` is the ID of an unanswered flow control request.
+    Heartbeat {
+        last_consumer_seq: u64,
+        last_stream_seq: u64,
+        stalled: Option<u64>,
+    },
+    /// 100: flow control request. The client's response passes `id` to [`Streams::flow_control`](crate::Streams::flow_control).
+    FlowControl { id: u64 },
+    /// 400, with the reason.
+    BadRequest(&'static str),
+    /// 403: the requester may not read the next message, which the consumer would not deliver again.
+    Denied,
+    /// 423: another client is pinned.
+    PinMismatch,
+    /// 423: the request's pin has ended.
+    PinLost { messages: u64, bytes: u64 },
+    /// 404: no messages are available for a `no_wait` request.
+    NoMessages,
+    /// 408: earlier requests already want all available messages, so a `no_wait` request ends.
+    RequestsPending,
+    /// 408: the request expired.
+    RequestTimeout { messages: u64, bytes: u64 },
+    /// 408: the request's inbox lost its subscriber.
+    InterestExpired { messages: u64, bytes: u64 },
+    /// 409: too many requests are waiting.
+    MaxWaiting,
+    /// 409
+    ConsumerDeleted,
+    /// 409: a pull request for a push consumer.
+    PushBased,
+    /// 409: the request exceeds the consumer's `max_batch`.
+    MaxBatch { limit: u64 },
+    /// 409: the request exceeds the consumer's `max_expires`.
+    MaxExpires { limit_ns: u64 },
+    /// 409: the request exceeds the consumer's `max_bytes`.
+    MaxBytes { limit: u64 },
+    /// 409: the next message exceeds the request's remaining bytes.
+    MessageTooLarge { messages: u64, bytes: u64 },
+    /// 409: the batch is complete, with some of the requested bytes left over.
+    BatchCompleted { messages: u64, bytes: u64 },
+    /// 409: the node is shutting down.
+    ServerShutdown { messages: u64, bytes: u64 },
+    /// 409: the stream's group has a new leader.
+    LeadershipChange { messages: u64, bytes: u64 },
+    /// 503: no responders, because the consumer does not exist or takes no acknowledgements.
+    NoConsumer {
+        /// The requester token that came with the pull or acknowledgement.
+        requester: Bytes,
+    },
+}
+
+/// The outcome of a publish.
+#[derive(Debug)]
+pub struct Published<'a> {
+    /// The opaque value that the frontend submitted with the message, to identify the waiting publisher.
+    pub ticket: &'a [u8],
+    /// The stream's name.
+    pub stream: &'a str,
+    pub result: Result<Stored, Error>,
+    /// The new total if the message incremented a counter, or empty.
+    pub total: &'a str,
+}
+
+/// The result of a successful publish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stored {
+    pub seq: u64,
+    /// Whether a message with the same ID was already stored; `seq` is then that message's.
+    pub duplicate: bool,
+}
+
+/// An event for operators, published as a JetStream advisory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Advisory {
+    Consumer {
+        stream: Arc<str>,
+        consumer: Arc<str>,
+        event: ConsumerEvent,
+    },
+    StreamCreated {
+        stream: Arc<str>,
+    },
+    StreamUpdated {
+        stream: Arc<str>,
+    },
+    StreamDeleted {
+        stream: Arc<str>,
+    },
+    ConsumerCreated {
+        stream: Arc<str>,
+        consumer: Arc<str>,
+    },
+    ConsumerDeleted {
+        stream: Arc<str>,
+        consumer: Arc<str>,
+    },
+    /// A message reached the consumer's delivery limit without being acknowledged.
+    MaxDeliver {
+        stream: Arc<str>,
+        consumer: Arc<str>,
+        stream_seq: u64,
+        deliveries: u64,
+    },
+    /// A client terminated a message, or it was deleted while unacknowledged.
+    Terminated {
+        stream: Arc<str>,
+        consumer: Arc<str>,
+        stream_seq: u64,
+        consumer_seq: u64,
+        deliveries: u64,
+        reason: String,
+    },
+    /// A sampled acknowledgement, with its latency.
+    Acknowledged {
+        stream: Arc<str>,
+        consumer: Arc<str>,
+        stream_seq: u64,
+        consumer_seq: u64,
+        deliveries: u64,
+        /// Time since the last delivery.
+        took_ns: u64,
+    },
+    /// A client negatively acknowledged a message.
+    Nak {
+        stream: Arc<str>,
+        consumer: Arc<str>,
+        stream_seq: u64,
+        consumer_seq: u64,
+        deliveries: u64,
+    },
+}
+
+/// A consumer was paused, resumed, pinned or unpinned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConsumerEvent {
+    Pause { is_paused: bool, until_ns: u64 },
+    Pinned { group: String, id: Arc<str> },
+    Unpinned { group: String, reason: &'static str },
+}
+
+impl ConsumerEvent {
+    pub(crate) fn announce(self, events: &dyn StreamEvents, consumer: &ConsumerRef) {
+        let stream = consumer.stream();
+        let advisory = Advisory::Consumer {
+            stream: Arc::clone(stream.name()),
+            consumer: Arc::clone(consumer.name()),
+            event: self,
+        };
+        events.advisory(stream.account(), advisory);
+    }
+}
+
+/// A change in availability.
+#[derive(Clone, Copy, Debug)]
+pub enum ClusterEvent<'a> {
+    /// A replicated stream or consumer has a new leader. If `group` names none, it has lost its quorum.
+    Leadership {
+        stream: &'a StreamRef,
+        consumer: Option<&'a str>,
+        group: &'a ClusterInfo,
+    },
+    /// This node became the leader of the metadata group.
+    MetadataLeader,
+    DiskFull,
+}

@@ -1,0 +1,332 @@
+//! Routes a group's commands to its leader, which is this node or a peer.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use mainstem_raft::{Group, ProposeError};
+use mainstem_record::EntryReader;
+use mainstem_storage::StorageError;
+
+use crate::command::Outcome;
+use crate::command::share::nth;
+use crate::error::Error;
+use crate::from_storage;
+use crate::peers::{PeerRequest, PeerResponse, Peers};
+
+/// The outcomes of proposed commands, or the reason why there are none.
+pub(super) type ProposalResult = Result<Vec<Outcome>, ProposalFailure>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ProposalFailure {
+    /// The commands may or may not have taken effect.
+    Unknown,
+    /// The commands reached a non-leader and had no effect.
+    NotLeader,
+    /// The commands had no effect, and never will.
+    Refused(Error),
+}
+
+/// Resolves when proposed or forwarded commands complete.
+pub(super) type ProposalFuture = Pin<Box<dyn Future<Output = ProposalResult> + Send>>;
+
+/// The commands as sent, kept for a retry until their outcomes are known.
+pub(super) enum SentCommands {
+    Entry(Bytes),
+    Commands { commands: Vec<u8>, ends: Vec<u32> },
+    Nothing,
+}
+
+/// An empty proposal, used as a barrier. It is ready at once, and the proposer completes proposals in order.
+pub(super) fn empty_proposal() -> (ProposalFuture, SentCommands) {
+    (
+        Box::pin(std::future::ready(Ok(Vec::new()))),
+        SentCommands::Nothing,
+    )
+}
+
+impl SentCommands {
+    /// Returns the command at this index.
+    pub(super) fn command(&self, number: usize) -> Option<&[u8]> {
+        match self {
+            Self::Entry(entry) => EntryReader::new(entry).ok()?.command(number),
+            Self::Commands { commands, ends } => nth(commands, ends, number),
+            Self::Nothing => None,
+        }
+    }
+}
+
+/// Interval between checks that the leader is reachable.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Time spent asking peers for the leader before rechecking whether this node has a replica.
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Time that a deposed leader is given to respond.
+const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(250);
+
+/// A last resort: replication may be slow, and a lost connection or a new leader ends the wait earlier.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The location of a group's current leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Leader {
+    Local,
+    Remote(u64),
+    /// No reachable leader is known to this node.
+    Unknown,
+}
+
+/// The route to a group's current leader.
+pub(crate) struct LeaderRoute {
+    number: u32,
+    /// This node's replica. It can be added or removed while commands are queued.
+    replica: ArcSwapOption<Group>,
+    /// Set together with the replica.
+    pub(crate) counters: ArcSwapOption<super::Counters>,
+    /// `None` on a standalone node.
+    peers: Option<Arc<Peers>>,
+}
+
+impl LeaderRoute {
+    pub(crate) fn new(number: u32, replica: Option<Arc<Group>>, peers: Option<Arc<Peers>>) -> Arc<Self> {
+        Arc::new(Self {
+            number,
+            replica: ArcSwapOption::new(replica),
+            counters: ArcSwapOption::empty(),
+            peers,
+        })
+    }
+
+    /// Returns the group number.
+    pub(super) fn number(&self) -> u32 {
+        self.number
+    }
+
+    pub(super) fn has_peers(&self) -> bool {
+        self.peers.is_some()
+    }
+
+    fn replica(&self) -> Option<Arc<Group>> {
+        self.replica.load_full()
+    }
+
+    /// Sets or clears the local replica. Commands already in flight are unaffected.
+    pub(crate) fn set_replica(&self, replica: Option<Arc<Group>>) {
+        self.replica.store(replica);
+    }
+
+    pub(crate) fn leader(&self) -> Leader {
+        let Some(replica) = self.replica() else {
+            return self.leader_from_peers();
+        };
+        let Some(peers) = &self.peers else {
+            return Leader::Local;
+        };
+        let role = replica.role();
+        let role = role.borrow();
+        match role.leader {
+            _ if role.leads => Leader::Local,
+            // An unreachable leader counts as none until a successor is elected.
+            Some(node) if node != peers.node_id() && peers.is_connected(node) => Leader::Remote(node),
+            // A new replica has not heard from a leader yet, but peers may know one.
+            None if role.term == 0 => self.leader_from_peers(),
+            _ => Leader::Unknown,
+        }
+    }
+
+    /// Returns the leader as reported by peers.
+    fn leader_from_peers(&self) -> Leader {
+        let known = self.peers.as_ref().and_then(|peers| peers.leader_of(self.number));
+        known.map_or(Leader::Unknown, Leader::Remote)
+    }
+
+    /// Returns the group's term as known locally, or 0 without a replica.
+    pub(crate) fn term(&self) -> u64 {
+        self.replica().map_or(0, |replica| replica.role().borrow().term)
+    }
+
+    /// Returns the term in which `leader` leads, or `None` if it is unknown or that node no longer leads.
+    pub(crate) fn term_of(&self, leader: Leader) -> Option<u64> {
+        let role = self.replica().map(|replica| *replica.role().borrow());
+        let role = role.filter(|role| role.term > 0);
+        match (leader, role) {
+            (Leader::Local, Some(role)) if role.leads || self.peers.is_none() => Some(role.term),
+            (Leader::Remote(node), Some(role)) if role.leader == Some(node) => Some(role.term),
+            (Leader::Remote(node), None) => self.peers.as_ref()?.term_of(self.number, node),
+            _ => None,
+        }
+    }
+
+    /// Waits until this node leads, and returns the term. Returns `None` if the group has stopped.
+    pub(crate) async fn wait_until_leading(&self) -> Option<u64> {
+        if self.peers.is_none() {
+            // A standalone node leads even if it cannot write, so that stored data stays readable.
+            return Some(self.term());
+        }
+        let mut role = self.replica()?.role();
+        let role = role.wait_for(|role| role.leads).await.ok()?;
+        Some(role.term)
+    }
+
+    /// Waits until this node no longer leads in `term`.
+    pub(crate) async fn wait_until_deposed(&self, term: u64) {
+        if self.peers.is_none() {
+            return std::future::pending().await;
+        }
+        let Some(replica) = self.replica() else { return };
+        let mut role = replica.role();
+        // An error means that the group has stopped.
+        let _ = role.wait_for(|role| !role.leads || role.term != term).await;
+    }
+
+    /// Checks leadership at this instant. The last role notification may be stale if the process was suspended.
+    pub(crate) fn leads_now(&self) -> bool {
+        self.peers.is_none() || self.replica().is_some_and(|replica| replica.is_leader())
+    }
+
+    /// Waits until the group has a reachable leader.
+    #[crate::boxed]
+    pub(crate) async fn wait_for_leader(&self) {
+        while self.leader() == Leader::Unknown {
+            let replica = self.replica();
+            let knows_term = |replica: &Arc<Group>| self.peers.is_none() || replica.role().borrow().term > 0;
+            match (replica.filter(knows_term), &self.peers) {
+                (Some(replica), _) => {
+                    let mut role = replica.role();
+                    role.mark_unchanged();
+                    if self.leader() != Leader::Unknown {
+                        return;
+                    }
+                    // Poll as well: reconnecting to the leader does not change the role.
+                    tokio::select! {
+                        changed = role.changed() => if changed.is_err() { return },
+                        () = tokio::time::sleep(LEADER_POLL_INTERVAL) => {}
+                    }
+                }
+                // Bounded, because this node may gain a replica or learn of a leader meanwhile.
+                (None, Some(peers)) => {
+                    let found = peers.find_leader(self.number);
+                    let _ = tokio::time::timeout(LEADER_SEARCH_TIMEOUT, found).await;
+                }
+                (None, None) => return,
+            }
+        }
+    }
+
+    /// Returns the storage error if proposals that grow the store must be refused.
+    pub(super) fn is_full(&self) -> Option<StorageError> {
+        self.replica()?.is_full()
+    }
+
+    /// Proposes an entry to the local replica, which must be the leader.
+    pub(super) fn propose(&self, entry: Bytes) -> (ProposalFuture, SentCommands) {
+        // A standalone node never retries an entry. Keeping no reference lets the log take over the buffer.
+        let sent = match self.peers {
+            Some(_) => SentCommands::Entry(entry.clone()),
+            None => SentCommands::Nothing,
+        };
+        let Some(replica) = self.replica() else {
+            return (
+                Box::pin(std::future::ready(Err(ProposalFailure::Refused(
+                    Error::NotAvailable,
+                )))),
+                sent,
+            );
+        };
+        let proposal = replica.propose(entry);
+        let future = Box::pin(async move {
+            match proposal.await {
+                Ok(reply) => reply
+                    .downcast()
+                    .map(|outcomes| *outcomes)
+                    .map_err(|_| ProposalFailure::Unknown),
+                Err(ProposeError::Unknown) => Err(ProposalFailure::Unknown),
+                Err(ProposeError::NotLeader) => Err(ProposalFailure::NotLeader),
+                Err(error) => Err(ProposalFailure::Refused(
+                    refusal(&error).unwrap_or(Error::NotAvailable),
+                )),
+            }
+        });
+        (future, sent)
+    }
+
+    /// Forwards commands for the leader to propose.
+    pub(super) fn forward(
+        &self,
+        to: u64,
+        published: bool,
+        commands: Vec<u8>,
+        ends: Vec<u32>,
+    ) -> (ProposalFuture, SentCommands) {
+        let request = PeerRequest::Propose {
+            group: self.number,
+            term: self.term(),
+            published,
+            commands,
+            ends,
+        };
+        let future = self.send_request(to, &request);
+        let sent = match request {
+            PeerRequest::Propose { commands, ends, .. } => SentCommands::Commands { commands, ends },
+            _ => SentCommands::Nothing,
+        };
+        (future, sent)
+    }
+
+    fn send_request(&self, to: u64, request: &PeerRequest) -> ProposalFuture {
+        let Some(peers) = &self.peers else {
+            return Box::pin(std::future::ready(Err(ProposalFailure::Refused(
+                Error::NotAvailable,
+            ))));
+        };
+        let (number, peers, replica) = (self.number, Arc::clone(peers), self.replica());
+        let pending = peers.request_with_timeout(to, request, FORWARD_TIMEOUT);
+        Box::pin(async move {
+            let response = tokio::select! {
+                response = pending => response,
+                // Stop waiting for a suspended or partitioned leader, so that later commands can go to its successor.
+                () = superseded(replica, to) => PeerResponse::Unknown,
+            };
+            match response {
+                PeerResponse::Done(outcomes) => Ok(outcomes),
+                PeerResponse::Refused(Error::NotAvailable) => Err(ProposalFailure::NotLeader),
+                PeerResponse::Refused(error) => Err(ProposalFailure::Refused(error)),
+                PeerResponse::NotLeader => {
+                    peers.forget_leader(number, to);
+                    Err(ProposalFailure::NotLeader)
+                }
+                PeerResponse::Unknown => {
+                    peers.forget_leader(number, to);
+                    Err(ProposalFailure::Unknown)
+                }
+            }
+        })
+    }
+}
+
+/// Completes a grace period after this node learns of a leader other than `node`.
+async fn superseded(replica: Option<Arc<Group>>, node: u64) {
+    let other = async {
+        let mut role = replica.as_ref()?.role();
+        let other = role.wait_for(|role| role.leader.is_some_and(|leader| leader != node));
+        other.await.ok().map(drop)
+    };
+    match other.await {
+        Some(()) => tokio::time::sleep(DEPOSED_LEADER_GRACE).await,
+        // Without a running replica, only the response or its timeout ends the wait.
+        None => std::future::pending().await,
+    }
+}
+
+/// Converts a failed proposal into the caller's error. Returns `None` if the entry may have been appended.
+pub(crate) fn refusal(error: &ProposeError) -> Option<Error> {
+    match error {
+        ProposeError::Unknown => None,
+        ProposeError::Refused(error) => Some(from_storage(error.clone())),
+        ProposeError::NotLeader | ProposeError::Stopped => Some(Error::NotAvailable),
+    }
+}

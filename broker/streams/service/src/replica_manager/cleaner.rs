@@ -1,0 +1,120 @@
+//! The thread that reclaims log segments.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use mainstem_raft::Group;
+use mainstem_storage::{GroupId, LogStore, Pin, StateStore, StorageError};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+/// The cleaner thread's inputs.
+pub(crate) struct CleanerParts {
+    pub(crate) log: Arc<dyn LogStore>,
+    pub(crate) state: Arc<dyn StateStore>,
+    /// Returns the current groups.
+    pub(crate) groups: Box<dyn Fn() -> Vec<Arc<Group>> + Send>,
+    pub(crate) base_interval: Duration,
+}
+
+/// Failed groups, each with a pin on the log data that its rows may still refer to.
+type FailedGroupPins = BTreeMap<GroupId, Pin>;
+
+/// Handle to the cleaner thread.
+pub(crate) struct Cleaner {
+    stop: SyncSender<()>,
+    ended: oneshot::Receiver<()>,
+    _thread: JoinHandle<()>,
+}
+
+impl Cleaner {
+    /// Starts the thread. It runs group checkpoints on `runtime`.
+    pub(crate) fn start(parts: CleanerParts, runtime: Handle) -> std::io::Result<Self> {
+        let (stop, stopped) = sync_channel(1);
+        let (end, ended) = oneshot::channel();
+        let thread = std::thread::Builder::new()
+            .name("cleaner".into())
+            .spawn(move || {
+                let mut failed = FailedGroupPins::new();
+                let (mut interval, mut applied) = (parts.base_interval, 0);
+                while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(interval) {
+                    parts.clean(&runtime, &mut failed);
+                    interval = parts.interval(&mut applied);
+                }
+                drop(parts);
+                // The receiver is gone if the service was dropped.
+                let _ = end.send(());
+            })?;
+        Ok(Self {
+            stop,
+            ended,
+            _thread: thread,
+        })
+    }
+
+    /// Stops the thread after its current pass.
+    pub(crate) async fn stop(self) {
+        drop(self.stop);
+        let _ = self.ended.await;
+    }
+}
+
+impl CleanerParts {
+    /// Cleans more often while the log grows on a disk that could fill up between two cleanings.
+    fn interval(&self, applied: &mut u64) -> Duration {
+        let total = (self.groups)().iter().map(|group| group.metrics().applied).sum();
+        let grows = std::mem::replace(applied, total) != total;
+        if grows && self.log.free_space().is_low() {
+            self.base_interval / 8
+        } else {
+            self.base_interval
+        }
+    }
+
+    fn clean(&self, runtime: &Handle, failed: &mut FailedGroupPins) {
+        if let Err(error) = self.pin_failed(failed) {
+            tracing::warn!(%error, "log compaction failed; will retry");
+            return;
+        }
+        let mut checkpoint = || self.checkpoint(runtime, failed);
+        match self.log.clean(&mut checkpoint) {
+            Ok(cleaned) if cleaned.segments_freed > 0 => {
+                tracing::debug!(
+                    segments = cleaned.segments_freed,
+                    freed_bytes = cleaned.bytes_freed,
+                    copied_bytes = cleaned.bytes_copied,
+                    "cleaned"
+                );
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!(%error, "log compaction failed; will retry"),
+        }
+    }
+
+    /// Pins the log of each failed group. Such a group cannot checkpoint, which must not block cleaning for the others.
+    fn pin_failed(&self, failed: &mut FailedGroupPins) -> Result<(), StorageError> {
+        let mut failed_groups = (self.groups)();
+        failed_groups.retain(|group| group.failure().is_some());
+        failed.retain(|id, _| failed_groups.iter().any(|group| group.id() == *id));
+        for group in failed_groups {
+            if let Entry::Vacant(slot) = failed.entry(group.id()) {
+                slot.insert(self.log.pin(group.id())?);
+            }
+        }
+        Ok(())
+    }
+
+    fn checkpoint(&self, runtime: &Handle, failed: &FailedGroupPins) -> Result<(), StorageError> {
+        for group in (self.groups)() {
+            // A group that has only just failed has no pin yet, so it is skipped only from the next pass on.
+            if group.failure().is_none() || !failed.contains_key(&group.id()) {
+                runtime.block_on(group.checkpoint())?;
+            }
+        }
+        self.state.flush()
+    }
+}

@@ -1,0 +1,278 @@
+//! This node's replica of a data group, and reading messages from its log.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use mainstem_raft::Group;
+use mainstem_record::Native;
+use mainstem_storage::{Durability, StorageError};
+
+use crate::delivery::EngineInbox;
+use crate::error::Error;
+use crate::events::StreamEvents;
+use crate::from_storage;
+use crate::machine::{GroupMachine, Position, View};
+use crate::proposer::{Leader, LeaderRoute, ProposalQueue};
+use crate::readers::Readers;
+use crate::reads::watermarks::HighWatermarks;
+use crate::types::StoredMessage;
+use crate::unpack::{EntryRecord, Unpacked, find};
+
+/// Size limit of one read. It counts whole entries, because a message keeps its entry in memory.
+const MAX_READ_BYTES: usize = 512 << 10;
+
+/// Approximate bytes per thread in a parallel read.
+const PARALLEL_READ_BYTES: u64 = 256 << 10;
+
+/// Maximum reader threads per request.
+const MAX_PARALLEL_READS: usize = 4;
+
+/// The number of the metadata group.
+pub(crate) const META: u32 = 0;
+
+/// This node's replica of a data group, with its log, state machine and consumer engine.
+pub(crate) struct Replica {
+    pub(crate) group: Arc<Group>,
+    pub(crate) machine: Arc<GroupMachine>,
+    pub(crate) log: Arc<dyn mainstem_storage::LogStore>,
+    pub(crate) route: Arc<LeaderRoute>,
+    pub(crate) proposals: Arc<ProposalQueue>,
+    pub(crate) events: Arc<dyn StreamEvents>,
+    pub(crate) inbox: EngineInbox,
+    pub(crate) durability: Durability,
+    pub(crate) readers: Readers,
+    pub(crate) watermarks: Arc<HighWatermarks>,
+    /// Time at which this node last became the leader, in nanoseconds since the Unix epoch.
+    pub(crate) leader_since_ns: AtomicU64,
+}
+
+/// A data group's input queues on this node. They outlive any local replica, so publishes stay in order when one is added or
+/// removed.
+pub(crate) struct GroupIngress {
+    pub(crate) route: Arc<LeaderRoute>,
+    pub(crate) proposals: Arc<ProposalQueue>,
+    /// Closed while this node has no replica, since the consumers then run elsewhere.
+    pub(crate) inbox: EngineInbox,
+}
+
+impl Replica {
+    pub(crate) fn number(&self) -> u32 {
+        self.group.id().0
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.route.leader() == Leader::Local
+    }
+
+    /// Queries the state machine without holding its lock during disk reads.
+    pub(crate) async fn lookup<R>(
+        &self,
+        query: impl FnMut(&mut View) -> Result<R, Error>,
+    ) -> Result<R, Error> {
+        self.readers.lookup(&self.machine, query).await
+    }
+
+    /// Reads one message. Returns `None` if it was removed or cannot be unpacked.
+    pub(crate) async fn load_one(&self, position: &Position) -> Result<Option<StoredMessage>, Error> {
+        match self.log.get_cached(self.group.id(), position.index) {
+            Ok(stored) => {
+                let entry = mainstem_raft::payload(&stored);
+                Ok(extract_message(self, &entry, position, &mut None).await?.found())
+            }
+            Err(_) => Ok(self.load(&[*position]).await?.pop().and_then(Loaded::found)),
+        }
+    }
+
+    /// Reads a non-empty prefix of `positions`. It ends after [`MAX_READ_BYTES`] of entries, or where the next entry would need
+    /// a disk read.
+    #[crate::boxed]
+    pub(crate) async fn load(&self, positions: &[Position]) -> Result<Vec<Loaded>, Error> {
+        let indexes = positions.iter().map(|position| position.index).collect();
+        let mut entries = self.entries(indexes).await?.into_iter().peekable();
+        let mut messages = Vec::with_capacity(positions.len());
+        let mut unpacked = None;
+        for position in positions {
+            while entries.next_if(|(index, _)| *index != position.index).is_some() {}
+            let Some((_, entry)) = entries.peek() else { break };
+            messages.push(match entry {
+                Some(entry) => extract_message(self, entry, position, &mut unpacked).await?,
+                None => Loaded::Deleted,
+            });
+            if unpacked
+                .as_ref()
+                .is_some_and(|(_, _, bytes)| *bytes >= MAX_READ_BYTES)
+            {
+                break;
+            }
+        }
+        Ok(messages)
+    }
+
+    /// Reads a non-empty prefix of the entries, with the limits of [`load`](Self::load).
+    pub(super) async fn entries(&self, mut indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
+        indexes.dedup();
+        match self.cached_entries(&indexes).map_err(from_storage)? {
+            cached if cached.is_empty() && !indexes.is_empty() => self.disk_entries(indexes).await,
+            cached => Ok(cached),
+        }
+    }
+
+    /// Like [`entries`](Self::entries) for bulk reads. Idle reader threads share the work, which is mostly copying and
+    /// checksumming.
+    pub(crate) async fn entries_parallel(&self, mut indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
+        // Concurrent clients mostly want the same entries, and larger reads would evict them from the cache for each other.
+        if !self.readers.are_idle() {
+            return self.entries(indexes).await;
+        }
+        indexes.dedup();
+        let mut entries = self.cached_entries(&indexes).map_err(from_storage)?;
+        let rest = &indexes[entries.len()..];
+        let Some(&first) = rest.first().filter(|_| bytes_of(&entries) < MAX_READ_BYTES) else {
+            return Ok(entries);
+        };
+        let entry_bytes = self.log.bytes(self.group.id(), first..first + 1);
+        let shares = rest.chunks(PARALLEL_READ_BYTES.div_ceil(entry_bytes.max(1)) as usize);
+        let shares = shares.take(MAX_PARALLEL_READS).map(<[u64]>::to_vec);
+        let read = shares.map(async |share| (share.len(), self.disk_entries(share).await));
+        for (wanted, read) in join_all(read).await {
+            match read {
+                Ok(read) => {
+                    let is_complete = read.len() == wanted;
+                    entries.extend(read);
+                    if !is_complete {
+                        break;
+                    }
+                }
+                Err(error) if entries.is_empty() => return Err(error),
+                // The next read, which starts here, reports the error.
+                Err(_) => break,
+            }
+        }
+        Ok(entries)
+    }
+
+    fn cached_entries(&self, indexes: &[u64]) -> Result<Vec<ReadEntry>, StorageError> {
+        read_entries(indexes, |index| self.log.get_cached(self.group.id(), index))
+    }
+
+    async fn disk_entries(&self, indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
+        let (group, log) = (self.group.id(), Arc::clone(&self.log));
+        let read = move || read_entries(&indexes, |index| log.get(group, index));
+        self.readers.run(read).await?.map_err(from_storage)
+    }
+}
+
+/// The result of reading a message.
+pub(crate) enum Loaded {
+    Message(StoredMessage),
+    Deleted,
+    /// The message is in a batch that cannot be unpacked.
+    Unreadable,
+}
+
+impl Loaded {
+    pub(crate) fn found(self) -> Option<StoredMessage> {
+        match self {
+            Self::Message(message) => Some(message),
+            Self::Deleted | Self::Unreadable => None,
+        }
+    }
+}
+
+/// An entry's index and data. The data is `None` if the entry has been reclaimed.
+pub(crate) type ReadEntry = (u64, Option<Bytes>);
+
+fn bytes_of(entries: &[ReadEntry]) -> usize {
+    entries.iter().flat_map(|(_, entry)| entry).map(Bytes::len).sum()
+}
+
+/// Reads entries until [`MAX_READ_BYTES`] is reached, or `get` reports one as only on disk.
+fn read_entries(
+    indexes: &[u64],
+    get: impl Fn(u64) -> Result<Bytes, StorageError>,
+) -> Result<Vec<ReadEntry>, StorageError> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    for &index in indexes {
+        let entry = match get(index) {
+            Ok(stored) => Some(mainstem_raft::payload(&stored)),
+            Err(StorageError::Missing { .. }) => None,
+            Err(StorageError::NotCached) => break,
+            // What precedes a damaged entry stays readable. The next read reports the error.
+            Err(_) if !entries.is_empty() => break,
+            Err(error) => return Err(error),
+        };
+        bytes += entry.as_ref().map_or(0, Bytes::len);
+        entries.push((index, entry));
+        if bytes >= MAX_READ_BYTES {
+            break;
+        }
+    }
+    Ok(entries)
+}
+
+/// Extracts a message from an entry. `unpacked` caches the last unpacked batch: its record's position, its messages, and the
+/// total bytes unpacked so far.
+async fn extract_message(
+    replica: &Replica,
+    entry: &Bytes,
+    position: &Position,
+    unpacked: &mut Option<((u64, u32), Unpacked, usize)>,
+) -> Result<Loaded, Error> {
+    let batch = match find(entry, position.ordinal as usize).map_err(from_storage)? {
+        EntryRecord::Message(native) => return Ok(Loaded::Message(stored_message(entry, position, &native))),
+        // The record was omitted from the log because it is no longer needed.
+        EntryRecord::Omitted => return Ok(Loaded::Deleted),
+        EntryRecord::Batch(batch) => batch,
+    };
+    let record = (position.index, position.ordinal);
+    let is_cached = |(cached_record, messages, _): &&(_, Unpacked, _)| {
+        *cached_record == record && messages.ordinal(position.part).is_some()
+    };
+    if unpacked.as_ref().filter(is_cached).is_none() {
+        let bytes = unpacked.as_ref().map_or(0, |(_, _, bytes)| *bytes);
+        let mut messages = Unpacked::try_new(&*replica.events, &batch, position.part);
+        if messages.is_none() {
+            let (events, entry, position) = (Arc::clone(&replica.events), entry.clone(), *position);
+            messages = Box::pin(
+                replica
+                    .readers
+                    .decompress(move || Unpacked::at(&*events, &entry, &position)),
+            )
+            .await?;
+        }
+        let Some(messages) = messages else {
+            return Ok(Loaded::Unreadable);
+        };
+        let bytes = bytes + messages.entry.len();
+        *unpacked = Some((record, messages, bytes));
+    }
+    let located = unpacked
+        .as_ref()
+        .and_then(|(_, messages, _)| Some((messages, messages.ordinal(position.part)?)));
+    let Some((messages, ordinal)) = located else {
+        return Ok(Loaded::Unreadable);
+    };
+    Ok(
+        match find(&messages.entry, ordinal as usize).map_err(from_storage)? {
+            EntryRecord::Message(native) => {
+                Loaded::Message(stored_message(&messages.entry, position, &native))
+            }
+            _ => Loaded::Unreadable,
+        },
+    )
+}
+
+/// Builds a message whose fields are slices of `frame`.
+fn stored_message(frame: &Bytes, position: &Position, native: &Native<'_>) -> StoredMessage {
+    StoredMessage {
+        seq: position.seq,
+        timestamp_ns: position.timestamp_ns,
+        subject: frame.slice_ref(native.subject),
+        headers: frame.slice_ref(native.headers),
+        payload: frame.slice_ref(native.payload),
+        last_seq: 0,
+        pending: 0,
+    }
+}

@@ -1,0 +1,136 @@
+//! The data groups of a standalone node, and the placement of streams in them.
+//!
+//! These groups have fixed numbers and no metadata record. The extra ones are created on first use, and from then on are opened at
+//! every start, whatever the configured count. Older releases would not open them, so they need format 5.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+
+use mainstem_storage::{Durability, GroupId};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+
+use crate::config::StreamConfig;
+use crate::meta::FIRST_GROUP;
+use crate::metadata::cluster::durability_of;
+use crate::{StartError, Streams};
+
+const SYNCED: u32 = 1;
+const MEMORY: u32 = 2;
+const ASYNC: u32 = 3;
+
+/// The groups that always exist.
+pub(crate) const BASE: [(u32, Durability); 3] = [
+    (SYNCED, Durability::Synced),
+    (MEMORY, Durability::Memory),
+    (ASYNC, Durability::Async),
+];
+
+/// Further groups for fsynced streams.
+pub(crate) const EXTRA: Range<u32> = ASYNC + 1..FIRST_GROUP;
+
+/// The most groups that a standalone node spreads fsynced streams over.
+pub const MAX_STANDALONE_GROUPS: usize = 1 + (EXTRA.end - EXTRA.start) as usize;
+
+pub(crate) struct Standalone {
+    streams: Weak<Streams>,
+    runtime: Handle,
+    /// Placement is round-robin, so the partitions of a topic are spread whatever the groups already hold.
+    placement_count: AtomicUsize,
+    /// Held while a group is being created.
+    pub(crate) creating: Mutex<()>,
+}
+
+impl Standalone {
+    pub(crate) fn new(streams: Weak<Streams>) -> Self {
+        Self {
+            streams,
+            runtime: Handle::current(),
+            placement_count: AtomicUsize::new(0),
+            creating: Mutex::new(()),
+        }
+    }
+}
+
+/// Queues and internal streams stay together, so that a message for many of them is written once.
+fn is_spread(config: &StreamConfig) -> bool {
+    durability_of(config) == Durability::Synced && !config.name.starts_with('$')
+}
+
+impl Streams {
+    /// The groups that this node has, or had while it was standalone.
+    pub(crate) fn standalone_groups(&self) -> Vec<(u32, Durability)> {
+        let extra = EXTRA.filter(|&number| {
+            self.log.bounds(GroupId(number)).next > 0
+                || self.meta.with(|catalog| catalog.load(number).streams > 0)
+        });
+        BASE.into_iter()
+            .chain(extra.map(|number| (number, Durability::Synced)))
+            .collect()
+    }
+
+    pub(crate) async fn start_standalone(self: &Arc<Self>) -> Result<(), StartError> {
+        let mut replicas = Vec::new();
+        for (number, durability) in self.standalone_groups() {
+            replicas.push(self.open_replica(number, durability, None).await?);
+        }
+        if replicas.len() > BASE.len() {
+            // A repair may have lost the format version. This fails only on a store that cannot be written.
+            let _ = self.require_format_5().await;
+        }
+        // Reconciliation is proposed before any consumer gets a message.
+        for replica in replicas {
+            let engine = self.supervise(&replica);
+            self.replicas.add(&replica, engine);
+        }
+        self.reconcile().await;
+        self.register_all();
+        let spread = self
+            .meta
+            .with(|catalog| catalog.all().filter(|spread| is_spread(&spread.config)).count());
+        self.standalone.placement_count.store(spread, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Picks the group for a new stream, creating it if necessary.
+    pub(crate) async fn standalone_group_for(&self, config: &StreamConfig) -> u32 {
+        match durability_of(config) {
+            Durability::Memory => MEMORY,
+            Durability::Async => ASYNC,
+            Durability::Synced if is_spread(config) => self.next_extra_group().await.unwrap_or(SYNCED),
+            Durability::Synced => SYNCED,
+        }
+    }
+
+    /// Picks the next extra group round-robin. Returns `None` on the base group's turn, or if the group cannot be created now.
+    async fn next_extra_group(&self) -> Option<u32> {
+        let groups = self.options.standalone_groups.clamp(1, MAX_STANDALONE_GROUPS);
+        let turn = self.standalone.placement_count.fetch_add(1, Ordering::Relaxed) % groups;
+        let number = EXTRA.start + turn.checked_sub(1)? as u32;
+        if self.replicas.get(number).is_none() {
+            // The caller may be cancelled, and the group's tasks belong on the streams runtime.
+            let streams = self.standalone.streams.upgrade()?;
+            self.standalone
+                .runtime
+                .spawn(streams.create_extra_group(number))
+                .await
+                .ok()?;
+        }
+        self.replicas.get(number).map(|_| number)
+    }
+
+    async fn create_extra_group(self: Arc<Self>, number: u32) {
+        let _creating = self.standalone.creating.lock().await;
+        if *self.stopping.borrow() || self.replicas.get(number).is_some() || self.is_disk_full() {
+            return;
+        }
+        let Ok(Some(_)) = self.require_format_5().await else {
+            return;
+        };
+        match self.open_replica(number, Durability::Synced, None).await {
+            Ok(replica) => self.replicas.add(&replica, self.supervise(&replica)),
+            Err(error) => tracing::warn!(group = number, "cannot create group: {error}"),
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! The data directory: its layout, format marker and lock.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::FlockOperation;
+use rustix::io::Errno;
+
+use crate::log::StorageError;
+
+/// Contents of the `FORMAT` file.
+const FORMAT: &str = "mainstem data, format 1\n";
+
+/// The path of a data directory.
+#[derive(Clone, Debug)]
+pub struct DataDir(PathBuf);
+
+/// Excludes other processes from the data directory until dropped.
+#[derive(Debug)]
+pub struct DirLock(File);
+
+impl Drop for DirLock {
+    /// Unlocks explicitly. Closing is not enough, because a forked child shares the descriptor until it calls `exec`.
+    fn drop(&mut self) {
+        let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
+/// Whether the directory holds a store, or the remains of one.
+pub fn has_store(path: &Path) -> bool {
+    path.join("FORMAT").exists() || DataDir(path.into()).has_data()
+}
+
+impl DataDir {
+    /// Opens the directory, creating it if necessary.
+    pub fn open(path: &Path) -> Result<DataDir, StorageError> {
+        fs::create_dir_all(path).map_err(|error| io_error(path, &error))?;
+        Ok(DataDir(path.into()))
+    }
+
+    /// Opens a directory that must already hold a store.
+    pub fn existing(path: &Path) -> Result<DataDir, StorageError> {
+        let data_dir = DataDir(path.into());
+        if data_dir.is_new()? {
+            return Err(StorageError::Io(format!(
+                "{} is not a Mainstem data directory",
+                path.display()
+            )));
+        }
+        Ok(data_dir)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub fn log(&self) -> PathBuf {
+        self.0.join("log")
+    }
+
+    pub fn cold(&self) -> PathBuf {
+        self.0.join("cold")
+    }
+
+    pub fn state(&self) -> PathBuf {
+        self.0.join("state")
+    }
+
+    /// The RocksDB databases, in the order that the watermark uses.
+    pub fn databases(&self) -> [PathBuf; 3] {
+        [self.log(), self.cold(), self.state()]
+    }
+
+    pub fn watermark(&self) -> PathBuf {
+        self.0.join("watermark")
+    }
+
+    /// Locks the directory for this process.
+    pub fn lock(&self) -> Result<DirLock, StorageError> {
+        let path = self.0.join("lock");
+        let file = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(&path);
+        let file = file.map_err(|error| io_error(&path, &error))?;
+        match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => Ok(DirLock(file)),
+            Err(Errno::WOULDBLOCK) => Err(StorageError::Locked(self.0.clone())),
+            Err(error) => Err(io_error(&path, &error.into())),
+        }
+    }
+
+    /// Whether the store has never been fully initialized. An unknown format, or data without a `FORMAT` file, is an error.
+    pub fn is_new(&self) -> Result<bool, StorageError> {
+        let path = self.0.join("FORMAT");
+        match fs::read_to_string(&path) {
+            Ok(format) if format == FORMAT => Ok(false),
+            Ok(format) => Err(damaged(&path, format!("unknown format: {format:?}"))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                if self.has_data() {
+                    return Err(damaged(
+                        &path,
+                        "the file is missing, but the directory contains data".into(),
+                    ));
+                }
+                Ok(true)
+            }
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Err(damaged(&path, "not valid UTF-8".into()))
+            }
+            Err(error) if is_unreadable(&error) => Err(damaged(&path, error.to_string())),
+            Err(error) => Err(io_error(&path, &error)),
+        }
+    }
+
+    /// Writes the `FORMAT` file, which marks initialization as complete, and syncs it and the directory.
+    pub fn mark_initialized(&self) -> Result<(), StorageError> {
+        let path = self.0.join("FORMAT");
+        let written = || -> io::Result<()> {
+            let new = self.0.join("FORMAT.new");
+            let mut file = File::create(&new)?;
+            file.write_all(FORMAT.as_bytes())?;
+            file.sync_all()?;
+            File::open(&self.0)?.sync_all()?;
+            fs::rename(&new, &path)?;
+            File::open(&self.0)?.sync_all()?;
+            // Parent directories may be new too. Any that cannot be opened must have existed before.
+            let parents = self
+                .0
+                .ancestors()
+                .skip(1)
+                .filter(|parent| !parent.as_os_str().is_empty());
+            for parent in parents.filter_map(|parent| File::open(parent).ok()) {
+                parent.sync_all()?;
+            }
+            Ok(())
+        };
+        written().map_err(|error| io_error(&path, &error))
+    }
+
+    /// Whether a database has table files, which an interrupted first start never leaves.
+    fn has_data(&self) -> bool {
+        let files = self
+            .databases()
+            .into_iter()
+            .filter_map(|database| fs::read_dir(database).ok());
+        let mut names = files.flatten().flatten().map(|file| file.file_name());
+        names.any(|name| name.to_string_lossy().ends_with(".sst"))
+    }
+}
+
+/// Whether the error indicates unreadable media or file system corruption.
+pub fn is_unreadable(error: &io::Error) -> bool {
+    const ERRORS: [Errno; 5] = [
+        Errno::IO,
+        Errno::NODATA,
+        Errno::BADMSG,
+        Errno::UCLEAN,
+        Errno::REMOTEIO,
+    ];
+    Errno::from_io_error(error).is_some_and(|error| ERRORS.contains(&error))
+}
+
+pub fn io_error(path: &Path, error: &io::Error) -> StorageError {
+    StorageError::Io(format!("{}: {error}", path.display()))
+}
+
+pub fn damaged(path: &Path, detail: String) -> StorageError {
+    StorageError::Damaged {
+        file: path.into(),
+        offset: 0,
+        detail,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_is_exclusive() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::open(data_dir.path()).unwrap();
+        let lock = data_dir.lock();
+        assert!(matches!(data_dir.lock(), Err(StorageError::Locked(_))));
+        let _inherited = lock.0.try_clone().unwrap();
+        drop(lock);
+        data_dir.lock();
+    }
+
+    #[test]
+    fn unknown_or_missing_format_file_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::open(dir.path()).unwrap();
+        assert!(data_dir.is_new().unwrap());
+        fs::create_dir(data_dir.log()).unwrap();
+        File::create(data_dir.log().join("000007.sst")).unwrap();
+        assert!(matches!(data_dir.is_new(), Err(StorageError::Damaged { .. })));
+        data_dir.mark_initialized().unwrap();
+        assert!(!data_dir.is_new().unwrap());
+        fs::write(dir.path().join("FORMAT"), "mainstem data, format 2\n").unwrap();
+        assert!(matches!(data_dir.is_new(), Err(StorageError::Damaged { .. })));
+    }
+}

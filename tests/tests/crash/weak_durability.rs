@@ -1,0 +1,104 @@
+//! Workload for streams with weaker durability. A crash may truncate the tail of an async stream, and removes a memory stream
+//! entirely.
+
+use std::collections::VecDeque;
+
+use anyhow::{Context, Result};
+use mainstem_tests::jetstream::Api;
+use serde_json::{Value, json};
+
+use crate::findings::{Findings, Violation};
+use crate::stream;
+
+const ASYNC: &str = "loose";
+const MEMORY: &str = "ram";
+const WINDOW: usize = 16;
+const NO_STREAM: u64 = 10059;
+
+/// Creates the memory stream. A crash loses both its messages and its configuration.
+async fn create_memory(api: &mut Api) -> Result<()> {
+    api.stream(MEMORY, json!({"storage": "memory"})).await?;
+    Ok(())
+}
+
+/// Publishes the same numbers, counting from 1, to the async stream and the memory stream.
+pub struct WeakDurability {
+    next: u64,
+    /// First number published since the last restart.
+    first: u64,
+    /// Messages that survived earlier crashes, in order. They must never be lost.
+    survivors: Vec<String>,
+    findings: Findings,
+}
+
+impl WeakDurability {
+    pub fn new(findings: Findings) -> WeakDurability {
+        WeakDurability {
+            next: 1,
+            first: 1,
+            survivors: Vec::new(),
+            findings,
+        }
+    }
+
+    pub async fn create(api: &mut Api) -> Result<()> {
+        api.stream(ASYNC, json!({"persist_mode": "async"})).await?;
+        create_memory(api).await
+    }
+
+    /// Publishes until the connection fails.
+    pub async fn run(&mut self, api: &mut Api) -> Result<()> {
+        let mut waiting = VecDeque::new();
+        loop {
+            while waiting.len() < WINDOW {
+                let number = self.next.to_string();
+                self.next += 1;
+                for stream in [ASYNC, MEMORY] {
+                    let subject = format!("{stream}.a");
+                    waiting.push_back(api.send_request(&subject, &[], number.as_bytes()).await?);
+                }
+            }
+            let reply = waiting.pop_front().context("something waits")?;
+            let response: Value = serde_json::from_slice(&api.await_response(&reply).await?.payload)?;
+            self.findings.check(
+                stream::acked_sequence(&response).is_some(),
+                Violation::Refused,
+                || response.to_string(),
+            );
+        }
+    }
+
+    /// Checks after a crash that the async stream holds all earlier survivors, followed by a prefix of the numbers published
+    /// since.
+    pub async fn check(&mut self, api: &mut Api) -> Result<()> {
+        let found: Vec<String> = stream::read(api, ASYNC, 1).await?.into_values().collect();
+        let (before, new) = found.split_at(self.survivors.len().min(found.len()));
+        self.findings
+            .check(before == self.survivors, Violation::Lost, || {
+                format!(
+                    "{} messages of the async stream are left of {}",
+                    before.len(),
+                    self.survivors.len()
+                )
+            });
+        let is_prefix = (self.first..)
+            .zip(new)
+            .all(|(number, found)| number.to_string() == *found);
+        self.findings.check(is_prefix, Violation::Disorder, || {
+            format!("the async stream has {new:?} behind {}", self.first - 1)
+        });
+        let info = api.call(&format!("STREAM.INFO.{MEMORY}"), &json!(null)).await?;
+        let is_missing = info["error"]["err_code"] == NO_STREAM;
+        // Without a crash since the last check, the stream that it recreated is still empty.
+        let is_new = info["state"]["last_seq"] == 0;
+        self.findings.check(is_missing || is_new, Violation::Twice, || {
+            format!("the memory stream is still there: {info}")
+        });
+        if is_missing {
+            create_memory(api).await?;
+        }
+        self.survivors = found;
+        self.first = self.next;
+        Ok(())
+    }
+}

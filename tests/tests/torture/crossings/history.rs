@@ -1,0 +1,341 @@
+//! History of sent, acknowledged and received messages, with the checkers for loss, duplicates and stalls.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mainstem_tests::protocols::{Message, Protocol};
+
+use crate::timeline::ClientRow;
+use crate::world::{Findings, Violation};
+
+/// Writers whose messages must reach each destination exactly once: Kafka (through `mainstem.to`) and JetStream.
+const EXACTLY_ONCE: [Protocol; 2] = [Protocol::Kafka, Protocol::Nats];
+
+/// A message's writer and number.
+type Id = (Protocol, u64);
+
+pub struct CrossingHistory {
+    writers: BTreeMap<Protocol, Sent>,
+    pub readers: BTreeMap<Protocol, Received>,
+}
+
+#[derive(Default)]
+struct Sent {
+    last: u64,
+    /// Number and acknowledgement time (ms) of each acknowledged message.
+    acknowledged: Vec<(u64, u64)>,
+    is_stopped: bool,
+}
+
+#[derive(Default)]
+pub struct Received {
+    /// Time of each message's first arrival, in ms.
+    arrivals: BTreeMap<Id, u64>,
+    on_this_connection: BTreeSet<Id>,
+    duplicates: Vec<Id>,
+    unknown: Vec<String>,
+    /// The error that disconnected the reader; `None` while it is connected.
+    error: Option<String>,
+}
+
+/// Snapshot of each writer's last sent number.
+pub struct Mark {
+    at_ms: u64,
+    last: Vec<Id>,
+}
+
+fn parse(body: &str) -> Option<Id> {
+    let (name, number) = body.split_once(' ')?;
+    let writer = Protocol::ALL
+        .into_iter()
+        .find(|protocol| protocol.name() == name)?;
+    Some((writer, number.parse().ok()?))
+}
+
+impl Received {
+    pub fn add(&mut self, message: &Message, now_ms: u64) {
+        let Some(id) = parse(&message.body) else {
+            return self.unknown.push(message.body.clone());
+        };
+        self.arrivals.entry(id).or_insert(now_ms);
+        if !self.on_this_connection.insert(id) && !message.redelivered && EXACTLY_ONCE.contains(&id.0) {
+            self.duplicates.push(id);
+        }
+    }
+
+    /// Starts a new connection, on which earlier messages may be redelivered.
+    pub fn reconnect(&mut self) {
+        self.on_this_connection.clear();
+    }
+
+    pub fn check_duplicates(&self, name: &str, findings: &Findings) {
+        if let [first, ..] = self.duplicates[..] {
+            let count = self.duplicates.len();
+            findings.add(
+                Violation::Twice,
+                format!("{name} has {count} duplicates; the first is {first:?}"),
+            );
+        }
+    }
+
+    fn has_later(&self, (writer, number): Id) -> bool {
+        self.arrivals
+            .range((writer, number + 1)..=(writer, u64::MAX))
+            .next()
+            .is_some()
+    }
+}
+
+impl CrossingHistory {
+    pub fn new(protocols: &[Protocol]) -> Self {
+        Self {
+            writers: protocols
+                .iter()
+                .map(|&protocol| (protocol, Sent::default()))
+                .collect(),
+            readers: protocols
+                .iter()
+                .map(|&protocol| (protocol, Received::default()))
+                .collect(),
+        }
+    }
+
+    /// Returns the body of the writer's next message.
+    pub fn send(&mut self, writer: Protocol) -> String {
+        let sent = self.writers.entry(writer).or_default();
+        sent.last += 1;
+        format!("{} {}", writer.name(), sent.last)
+    }
+
+    /// Records the acknowledgement of the writer's last message.
+    pub fn acknowledge(&mut self, writer: Protocol, now_ms: u64) {
+        let sent = self.writers.entry(writer).or_default();
+        sent.acknowledged.push((sent.last, now_ms));
+    }
+
+    pub fn stop(&mut self, writer: Protocol) {
+        self.writers.entry(writer).or_default().is_stopped = true;
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.writers.values().all(|sent| sent.is_stopped)
+    }
+
+    /// Records a successful poll, which shows that the reader is connected even if no message arrived.
+    pub fn polled(&mut self, reader: Protocol, message: Option<&Message>, now_ms: u64) {
+        let received = self.readers.entry(reader).or_default();
+        received.error = None;
+        if let Some(message) = message {
+            received.add(message, now_ms);
+        }
+    }
+
+    pub fn disconnect(&mut self, reader: Protocol, error: String) {
+        let received = self.readers.entry(reader).or_default();
+        received.error = Some(error);
+        received.reconnect();
+    }
+
+    pub fn acknowledged(&self) -> u64 {
+        self.writers
+            .values()
+            .map(|sent| sent.acknowledged.len() as u64)
+            .sum()
+    }
+
+    /// Returns the acknowledged messages of `writer` that `received` lacks, newest first, as number and acknowledgement time.
+    fn missing(&self, writer: Protocol, received: &Received) -> impl Iterator<Item = (u64, u64)> {
+        let acknowledged = self.writers[&writer].acknowledged.iter().rev().copied();
+        acknowledged.filter(move |(number, _)| !received.arrivals.contains_key(&(writer, *number)))
+    }
+
+    pub fn is_complete(&self, received: &Received) -> bool {
+        self.writers
+            .keys()
+            .all(|&writer| self.missing(writer, received).next().is_none())
+    }
+
+    pub fn check_delivery(&self, name: &str, received: &Received, findings: &Findings) {
+        for (&writer, sent) in &self.writers {
+            if let Some((first, at_ms)) = self.missing(writer, received).last() {
+                let (lost, all) = (self.missing(writer, received).count(), sent.acknowledged.len());
+                let description = format!(
+                    "{writer} to {name}: {lost} of {all}; the first is {first}, acknowledged at {at_ms} ms"
+                );
+                findings.add(Violation::Lost, description);
+            }
+            findings.check(
+                !received.has_later((writer, sent.last)),
+                Violation::Invented,
+                || format!("{name} has more messages than {writer} sent"),
+            );
+        }
+        if let Some(body) = received.unknown.first() {
+            findings.add(Violation::Invented, format!("{name} has {body:?}"));
+        }
+    }
+
+    pub fn mark(&self, at_ms: u64) -> Mark {
+        let last = self.writers.iter().map(|(&writer, sent)| (writer, sent.last));
+        Mark {
+            at_ms,
+            last: last.collect(),
+        }
+    }
+
+    /// Returns a finding for each writer with no acknowledgement since the mark, and for each reader with no new message from a
+    /// writer that has one.
+    pub fn without_progress(&self, Mark { at_ms, last }: &Mark) -> Vec<(Violation, String)> {
+        let (working, stuck): (Vec<Id>, Vec<Id>) = last.iter().partition(|(writer, last)| {
+            self.writers[writer]
+                .acknowledged
+                .last()
+                .is_some_and(|(number, _)| number > last)
+        });
+        let mut findings = Vec::new();
+        for (writer, _) in stuck {
+            findings.push((
+                Violation::Stuck,
+                format!("{at_ms} ms: the {writer} writer gets no acknowledgement"),
+            ));
+        }
+        for (reader, received) in &self.readers {
+            let silent: Vec<_> = working
+                .iter()
+                .filter(|id| !received.has_later(**id))
+                .map(|id| id.0)
+                .collect();
+            match &received.error {
+                _ if silent.is_empty() => {}
+                Some(error) => findings.push((
+                    Violation::Stuck,
+                    format!("{at_ms} ms: the {reader} reader: {error}"),
+                )),
+                None => {
+                    let description = format!(
+                        "{at_ms} ms: the {reader} reader is connected, and gets nothing from {silent:?}"
+                    );
+                    findings.push((Violation::Stalled, description));
+                }
+            }
+        }
+        findings
+    }
+
+    pub fn timeline_rows(&self) -> Vec<ClientRow> {
+        let writers = self.writers.iter().map(|(writer, sent)| ClientRow {
+            name: format!("{writer} writer: acknowledged"),
+            events_ms: sent.acknowledged.iter().map(|(_, at_ms)| *at_ms).collect(),
+            lost_ms: Vec::new(),
+        });
+        let readers = self.readers.iter().map(|(reader, received)| {
+            let lost = self
+                .writers
+                .keys()
+                .flat_map(|&writer| self.missing(writer, received));
+            ClientRow {
+                name: format!("{reader} reader: received"),
+                events_ms: received.arrivals.values().copied().collect(),
+                lost_ms: lost.map(|(_, at_ms)| at_ms).collect(),
+            }
+        });
+        writers.chain(readers).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use Protocol::{Kafka, Mqtt};
+
+    use super::*;
+
+    fn store(history: &mut CrossingHistory, writer: Protocol) -> Message {
+        let body = history.send(writer);
+        history.acknowledge(writer, 7);
+        Message::new(body)
+    }
+
+    fn check(history: &CrossingHistory, messages: &[&Message]) -> Vec<Violation> {
+        let (mut received, findings) = (Received::default(), Findings::default());
+        messages.iter().for_each(|message| received.add(message, 0));
+        history.check_delivery("test", &received, &findings);
+        received.check_duplicates("test", &findings);
+        assert_eq!(
+            history.is_complete(&received),
+            findings.count_of(Violation::Lost) == 0
+        );
+        findings.kinds()
+    }
+
+    fn progress(history: &CrossingHistory, mark: &Mark) -> Vec<Violation> {
+        history
+            .without_progress(mark)
+            .into_iter()
+            .map(|(violation, _)| violation)
+            .collect()
+    }
+
+    #[test]
+    fn only_acknowledged_messages_must_arrive() {
+        let mut history = CrossingHistory::new(&[Mqtt, Kafka]);
+        let (first, other) = (store(&mut history, Mqtt), store(&mut history, Kafka));
+        let (unanswered, last) = (Message::new(history.send(Mqtt)), store(&mut history, Mqtt));
+        assert_eq!(check(&history, &[&first, &other, &last]), []);
+        assert_eq!(check(&history, &[&first, &other, &last, &unanswered]), []);
+        assert_eq!(check(&history, &[&other, &unanswered, &last]), [Violation::Lost]);
+        assert_eq!(history.timeline_rows()[2].lost_ms, [7; 3]);
+    }
+
+    #[test]
+    fn messages_that_were_never_sent_are_found() {
+        for body in ["mqtt 1", "garbage"] {
+            assert_eq!(
+                check(&CrossingHistory::new(&[Mqtt]), &[&Message::new(body)]),
+                [Violation::Invented]
+            );
+        }
+    }
+
+    #[test]
+    fn a_redelivery_is_no_duplicate() {
+        let mut history = CrossingHistory::new(&[Kafka]);
+        let record = store(&mut history, Kafka);
+        let again = Message {
+            redelivered: true,
+            ..record.clone()
+        };
+        assert_eq!(check(&history, &[&record, &record]), [Violation::Twice]);
+        assert_eq!(check(&history, &[&record, &again]), []);
+
+        let mut received = Received::default();
+        received.add(&record, 0);
+        received.reconnect();
+        received.add(&record, 0);
+        assert_eq!(received.duplicates, []);
+    }
+
+    #[test]
+    fn a_connected_reader_must_receive_new_messages() {
+        let mut history = CrossingHistory::new(&[Mqtt]);
+        let old = store(&mut history, Mqtt);
+        let mark = history.mark(0);
+        assert_eq!(progress(&history, &mark), [Violation::Stuck], "the writer");
+        let new = store(&mut history, Mqtt);
+        history.disconnect(Mqtt, "refused".to_owned());
+        assert_eq!(progress(&history, &mark), [Violation::Stuck], "the reader");
+        history.polled(Mqtt, Some(&old), 0);
+        assert_eq!(progress(&history, &mark), [Violation::Stalled]);
+        history.polled(Mqtt, Some(&new), 0);
+        assert_eq!(progress(&history, &mark), []);
+    }
+
+    #[test]
+    fn one_writer_does_not_hide_the_stall_of_another() {
+        let mut history = CrossingHistory::new(&[Mqtt, Kafka]);
+        let mark = history.mark(0);
+        let (message, record) = (store(&mut history, Mqtt), store(&mut history, Kafka));
+        for (reader, message) in [(Mqtt, &message), (Kafka, &message), (Kafka, &record)] {
+            history.polled(reader, Some(message), 0);
+        }
+        assert_eq!(progress(&history, &mark), [Violation::Stalled]);
+    }
+}
