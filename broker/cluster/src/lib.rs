@@ -8,8 +8,8 @@
 //! **A link** opens with a request, sends the full interest, and then drains the peer's queue. It regularly sends a *fence*,
 //! which the receiver acknowledges once its workers have processed everything before it. At most [`Options::window_bytes`] are
 //! in flight, so a slow receiver backs up the sender's queue instead of its own memory. The acknowledgement also reveals lost
-//! data, after which the link reopens. Two nodes are linked only if each reaches the other, since the interest of an unreachable
-//! node is useless.
+//! data, after which the link reopens. Two nodes are linked only if each reaches the other, since the interest of an
+//! unreachable node is useless.
 
 mod addresses;
 mod bootstrap;

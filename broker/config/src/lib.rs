@@ -1,10 +1,10 @@
-//! One process's configuration: file, then environment, then flags, each overriding the one before.
+//! Loads the configuration from the file, then environment variables, then flags, each overriding the previous.
 //!
-//! Everything derives from one table ([`table`]); problems are lines that name the place, the key, what was found
-//! and what is allowed, and no port is bound while there is one.
+//! Everything derives from one table of keys ([`table`]). Each error is one line with the source location, the key, the value
+//! found and the allowed values. No port is bound if there is any error.
 //!
-//! This crate turns text into [`Options`]: Mainstem's own sources here, and nats-server's in [`nats_server`]. It starts nothing,
-//! and must not depend on the server or the CLI.
+//! This crate turns text into [`Options`]: Mainstem's own sources here, and nats-server's in [`nats_server`]. It starts
+//! nothing, and must not depend on the server or the CLI.
 
 pub mod aliases;
 mod check;

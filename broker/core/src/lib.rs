@@ -2,8 +2,8 @@
 //!
 //! It carries a message from the publishing connection to every matching subscription on this node. Workers are shared-nothing
 //! threads that exchange batches without locks, and all buffers are bounded. Another node is just one more destination for a
-//! batch ([`Peer`]). The core must not depend on a protocol (frontends supply an [`Encoder`] and a [`ConnIo`]), a transport, the
-//! disk or configuration files.
+//! batch ([`Peer`]). The core must not depend on a protocol (frontends supply an [`Encoder`] and a [`ConnIo`]), a transport,
+//! the disk or configuration files.
 //!
 //! Routing a cached subject takes no lock and no allocation per message; `tests/no_allocation.rs` checks the latter.
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-/// Where a listener binds. Port 0 asks the system for a free one.
+/// A listener's bind address. Port 0 asks the system for a free one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenAddr {
     /// Host name or address; `0.0.0.0` for all.

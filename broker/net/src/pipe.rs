@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 /// With this many unread bytes, a pipe is not writable.
 const CAPACITY: usize = 256 << 10;
 
-/// One end. Dropping it closes both directions; what it wrote can still be read.
+/// One end of a pipe. Dropping it closes both directions; what it wrote can still be read.
 pub struct Pipe {
     directions: Arc<[Mutex<Direction>; 2]>,
     side: usize,

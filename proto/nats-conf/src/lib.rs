@@ -1,15 +1,15 @@
 //! Parser of nats-server's configuration grammar, compatible with nats-server 2.14.
 //!
-//! The grammar is close to HOCON: keys and values separated by `=`, `:` or whitespace, quoted and unquoted strings, `#` and `//`
-//! comments, maps, arrays with and without commas, `$VARIABLES` looked up in the enclosing blocks and then in the environment,
-//! `include`, numbers with suffixes (`64MiB`, `1k`), and raw blocks between `(` and `)`. Durations such as `2s` are plain
-//! strings, which the caller interprets.
+//! The grammar is close to HOCON: keys and values separated by `=`, `:` or whitespace, quoted and unquoted strings, `#` and
+//! `//` comments, maps, arrays with and without commas, `$VARIABLES` looked up in the enclosing blocks and then in the
+//! environment, `include`, numbers with suffixes (`64MiB`, `1k`), and raw blocks between `(` and `)`. Durations such as `2s`
+//! are plain strings, which the caller interprets.
 //!
 //! The crate does no I/O: files and environment variables come from the caller's [`Source`]. Resource use is bounded by
 //! [`limits`].
 //!
-//! Each value records the file, line and column of its key, counted as in nats-server (columns start at 0 on the first line, and
-//! at 1 on all others). An [`Error`] displays nats-server's message.
+//! Each value records the file, line and column of its key, counted as in nats-server (columns start at 0 on the first line,
+//! and at 1 on all others). An [`Error`] displays nats-server's message.
 //!
 //! Deliberate deviations, where nats-server accepts or refuses input by accident:
 //! - `]` ends a number (`[1]` is an array of one number; nats-server reads on to the next whitespace).

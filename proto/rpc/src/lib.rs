@@ -1,5 +1,5 @@
-//! Protobuf messages and gRPC stubs, generated from `proto/*.proto`. It opens no connections and depends on no other crate of the
-//! workspace.
+//! Protobuf messages and gRPC stubs, generated from `proto/*.proto`. It opens no connections and depends on no other crate of
+//! the workspace.
 
 mod codec;
 mod frame;

@@ -28,7 +28,7 @@ pub fn format_nanos(nanos: u64) -> String {
     }
 }
 
-/// Reads an RFC 3339 time. What lies before 1970 counts as never.
+/// Parses an RFC 3339 timestamp. Times before 1970 count as unset.
 ///
 /// The result is in nanoseconds since the Unix epoch, and at most `i64::MAX`. The syntax is checked here because jiff's parser
 /// accepts other forms of ISO 8601, and rejects dates that clients may send.
@@ -105,7 +105,7 @@ mod tests {
         UNIX_EPOCH + Duration::new(seconds, nanos)
     }
 
-    /// The year, month and day that are written for a day counted from 1970-01-01.
+    /// Converts days since 1970-01-01 to a Gregorian year, month and day.
     fn civil(day: u64) -> (u64, u64, u64) {
         let text = timestamp(at(day * 86_400, 0));
         let date = numbers(&text[..10], '-').expect("a date");

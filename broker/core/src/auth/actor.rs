@@ -10,7 +10,7 @@ use super::principal::Proof;
 use super::{Access, Principal};
 use crate::account::{Account, Accounts};
 
-/// What a user may do through the administration APIs. Each role includes those before it, and none adds a subject permission.
+/// A user's rights in the administration APIs. Each role includes those before it, and none adds a subject permission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// Lists resources and browses messages.

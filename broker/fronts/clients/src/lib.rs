@@ -1,8 +1,8 @@
 //! Clients inside the broker process, which act for a principal. The HTTP gateway and fixtures use them.
 //!
-//! The MQTT, AMQP and STOMP clients talk to the real frontends over a pipe in memory, so this crate must not repeat a protocol's
-//! rules. The NATS client is a connection of the core, because NATS itself cannot confirm a publish to all destinations.
-//! Dropping a client disconnects it. After an error, connect again.
+//! The MQTT, AMQP and STOMP clients talk to the real frontends over a pipe in memory, so this crate must not repeat a
+//! protocol's rules. The NATS client is a connection of the core, because NATS itself cannot confirm a publish to all
+//! destinations. Dropping a client disconnects it. After an error, connect again.
 
 pub mod amqp;
 mod error;

@@ -1,4 +1,4 @@
-//! What a connection and its listener contribute to authentication, and the re-check of connections after a reload.
+//! Authentication inputs from a connection and its listener, and the re-check of connections after a reload.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

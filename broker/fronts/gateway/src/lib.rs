@@ -1,7 +1,7 @@
 //! The HTTP gateway to NATS, MQTT, AMQP and STOMP.
 //!
-//! Owns the URLs, and what HTTP lacks: subscriptions and transactions that outlive a request, leases, and idempotency keys. It acts
-//! through the clients of `front-clients`, and must not know another frontend or repeat a protocol's rules.
+//! Owns the URLs, and what HTTP lacks: subscriptions and transactions that outlive a request, leases, and idempotency keys. It
+//! acts through the clients of `front-clients`, and must not know another frontend or repeat a protocol's rules.
 
 mod api;
 mod call;

@@ -1,25 +1,24 @@
-//! JetStream for NATS clients: the API, publishing to streams, deliveries and acknowledgements, in nats-server's JSON and
-//! with its codes.
+//! JetStream for NATS clients: the API, publishing to streams, deliveries and acknowledgements, with nats-server's JSON and
+//! error codes.
 //!
-//! Messages come in by taps on subjects of the core (`tap`), on the publisher's worker: publishes, acknowledgements and
-//! pull requests go to the streams at once, other requests wait in bounded queues for tasks of the services runtime
-//! (`api`). What streams have to say goes out as injections (`outlet`). What a stream is, and when it takes a message, is
-//! not known here.
+//! Messages arrive through taps in the core (`tap`), on the publisher's worker. Publishes, acknowledgements and pull requests
+//! go straight to the stream service. Other requests wait in bounded queues for tasks on the services runtime (`api`). Events
+//! from the stream service are injected into the core (`events`). Stream semantics, such as when a message is accepted, belong
+//! to the stream service.
 //!
 //! This crate must not depend on the NATS frontend, which owns the connections and passes in a [`FrontContext`].
 //!
-//! Deliberate deviations:
-//! - What is not built is refused by name (10052 for a stream, 10012 for a consumer), and API subjects that are not served
-//!   have no responders; nats-server answers some of them, and some not at all.
-//! - A stream's compression is remembered and has no effect: what is stored is not compressed.
-//! - `*` and `>` inside a token of a filter are letters. nats-server sometimes takes them for wildcards: when the subjects
-//!   that it holds branch exactly there (`a*` finds `apple` while `avocado` is there as well).
-//! - The text behind `invalid JSON: ` is that of another parser.
-//! - A push consumer delivers to a subject that only a wildcard subscription covers as well, and one with a group as soon as
-//!   anybody listens.
-//! - Requests to the API are not published as audit advisories (`$JS.EVENT.ADVISORY.API`).
-//! - A batch of direct gets ends after 64 MiB or 2^20 messages, whatever it asks for.
-//! - Requests beyond the queue are refused with 429, one by one; nats-server drops the whole queue.
+//! Deliberate differences from nats-server:
+//! - Unsupported features are refused by name (10052 for a stream, 10012 for a consumer), and unsupported API subjects have no
+//!   responders. nats-server answers some of those subjects and ignores others.
+//! - A stream's compression setting is stored but has no effect.
+//! - `*` and `>` inside a filter token are literal. nats-server sometimes treats them as wildcards, when its subject tree
+//!   branches exactly there (`a*` matches `apple` if `avocado` is also stored).
+//! - The text after `invalid JSON: ` comes from a different parser.
+//! - A push consumer also delivers to a subject that only a wildcard subscription matches. One with a deliver group delivers as
+//!   soon as the subject has any subscriber.
+//! - A batched direct get ends after 64 MiB or 2^20 messages, whatever it requests.
+//! - Requests that overflow the queue are refused individually with 429. nats-server drops the whole queue.
 
 mod ack;
 mod advisory;

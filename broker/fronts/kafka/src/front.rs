@@ -90,14 +90,14 @@ impl Front {
         self.listening[listener as usize].store(Arc::new(listening));
     }
 
-    /// Implements [`Outlet::published`](mainstem_streams::Outlet::published).
+    /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published).
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         if let Some(topics) = &*self.topics.load() {
             topics.published(outcomes);
         }
     }
 
-    /// Implements [`Outlet::unpack`](mainstem_streams::Outlet::unpack).
+    /// Implements [`StreamEvents::unpack`](mainstem_streams::StreamEvents::unpack).
     pub fn unpack(
         &self,
         batch: &Batch<'_>,
@@ -110,7 +110,7 @@ impl Front {
         );
     }
 
-    /// Implements [`Outlet::try_unpack`](mainstem_streams::Outlet::try_unpack).
+    /// Implements [`StreamEvents::try_unpack`](mainstem_streams::StreamEvents::try_unpack).
     pub fn try_unpack(
         &self,
         batch: &Batch<'_>,

@@ -1,14 +1,15 @@
-//! The MQTT front: 3.1, 3.1.1 and 5.0 on the hot core and on streams.
+//! The MQTT frontend: versions 3.1, 3.1.1 and 5.0 on the routing core and on streams.
 //!
-//! Owns sessions, their packet ids and acknowledgements, wills, and retained messages. A topic is a subject (`a/b` is `a.b`),
-//! so clients of other protocols see the same messages. What is published with QoS 1 or 2 goes to the stream `$MQTT_msgs` of
-//! the account, once for all sessions; retained messages are the last ones of their subjects in `$MQTT_rmsgs`, and sessions
-//! that outlive their connections are messages of `$MQTT_sess`. It must never know another front, or a disk.
+//! Owns sessions, packet IDs, acknowledgements, wills and retained messages. A topic maps to a subject (`a/b` is `a.b`), so
+//! clients of other protocols see the same messages. It must not depend on another frontend, or access the disk directly.
 //!
-//! Those streams and their maintenance are in `mainstem-mqtt-store`.
+//! Each account has three streams, which `mainstem-mqtt-store` maintains:
+//! - `$MQTT_msgs` stores QoS 1 and 2 messages, once for all sessions.
+//! - `$MQTT_rmsgs` stores retained messages, as the last message of each subject.
+//! - `$MQTT_sess` stores persistent sessions.
 //!
-//! Deliberate deviations:
-//! - A client of 3.x that publishes what it may not is told that all is well, as it has no word for anything else.
+//! Deliberate deviation: a denied publish from a 3.x client is acknowledged as usual, because those versions have no negative
+//! acknowledgement.
 
 mod admin;
 pub mod config;

@@ -1,8 +1,8 @@
-//! The NATS front: the client protocol of nats-server 2.14 on the hot core.
+//! The NATS frontend: the client protocol of nats-server 2.14, on the routing core.
 //!
-//! Owns sessions, authentication's NATS half (nonce, CONNECT), INFO, errors in nats-server's words, and monitoring in
-//! its JSON shapes. JetStream's API is in `front-jetstream`.
-//! This crate must never know any other front, a disk, or how messages find their recipients.
+//! Owns sessions, the NATS side of authentication (nonce, CONNECT), INFO, and nats-server-compatible errors and monitoring
+//! JSON. The JetStream API is in `front-jetstream`. This crate must not know about other frontends, the disk or message
+//! routing.
 //!
 //! Deliberate deviations:
 //! - A subscription to `a.>` is refused where only `a.*` is allowed (nats-server lets it pass).

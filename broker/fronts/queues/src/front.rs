@@ -1,4 +1,4 @@
-//! State shared by all AMQP connections on all workers.
+//! State shared by all of a frontend's connections, across workers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use mainstem_routing::Routes;
 
 use crate::serve::Protocol;
 
-/// Shared state of the AMQP frontend.
+/// Shared state of the AMQP or STOMP frontend.
 pub struct Front<P: Protocol> {
     /// Random ID of this process, new with each start. Used in inbox names.
     pub process_id: u64,

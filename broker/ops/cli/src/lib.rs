@@ -1,5 +1,5 @@
-//! `mainstem stream`, `mainstem kv` and `mainstem cluster`: clients of any NATS server with streams; the other commands: of ours. Data
-//! goes to standard output, everything else to standard error.
+//! The subcommands that talk to a running broker. `mainstem stream`, `mainstem kv` and `mainstem cluster` work with any NATS
+//! server that has JetStream; the others need Mainstem. Data goes to standard output, and everything else to standard error.
 //!
 //! The broker shares the exit codes in [`exit`].
 

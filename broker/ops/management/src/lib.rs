@@ -1,7 +1,7 @@
 //! The administration service: what operators see and change, for all protocols and the whole cluster.
 //!
-//! Each feature is a module that adds typed methods to [`Service`]. [`http`] and [`operator`] are adapters and hold no rules. The
-//! service changes things through the same layers as clients do, and samples nothing in the background.
+//! Each feature is a module that adds typed methods to [`Service`]. [`http`] and [`operator`] are adapters and hold no rules.
+//! The service changes things through the same layers as clients do, and samples nothing in the background.
 
 mod access;
 mod cache;

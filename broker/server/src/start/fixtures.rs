@@ -64,7 +64,7 @@ fn find_runaway(directories: &[PathBuf]) -> Option<String> {
         .args(directories)
         .output()
         .ok()?;
-    // What killed the child, such as a lack of memory, would kill the broker too.
+    // The cause of the child's death, such as a lack of memory, would kill the broker too.
     if output.status.code().is_none() {
         return Some(format!("the check of the files ended with {}", output.status));
     }

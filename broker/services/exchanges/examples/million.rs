@@ -1,4 +1,4 @@
-//! Measures the cost of a million bindings on one node: `cargo run --release -p mainstem-topology --example million`.
+//! Measures the cost of a million bindings on one node: `cargo run --release -p mainstem-exchanges --example million`.
 #![allow(clippy::unwrap_used, reason = "a measurement that can not go on may panic")]
 
 #[allow(dead_code)]

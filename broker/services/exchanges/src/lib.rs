@@ -10,8 +10,8 @@
 //! once, when it learns of it, and then [follows](follow) it. Messages are routed in memory ([`view`]).
 //!
 //! **A confirmed change applies on all nodes.** A [change](change) returns once its row is committed and every other node has
-//! confirmed that it routes by it. An unreachable node stops routing when its [`lease`] expires. A change waits for that, for at
-//! most 6.5 s, and not at all if the lease has already expired.
+//! confirmed that it routes by it. An unreachable node stops routing when its [`lease`] expires. A change waits for that, for
+//! at most 6.5 s, and not at all if the lease has already expired.
 //!
 //! | Resource | Limit | At the limit |
 //! |---|---|---|
@@ -21,8 +21,8 @@
 //! | Time without contact to the stream's leader | 5 s | [`Refusal::Stale`] |
 //! | Wait of a change for a leader | 10 s | [`Refusal::Failed`] |
 //!
-//! With a million bindings on two cores (`cargo run --release -p mainstem-topology --example million`), routing takes 0.4 µs for
-//! `amq.direct` and 0.6 µs for `amq.topic`. A thousand clients create 26,000 bindings per second. The bindings use half a
+//! With a million bindings on two cores (`cargo run --release -p mainstem-exchanges --example million`), routing takes 0.4 µs
+//! for `amq.direct` and 0.6 µs for `amq.topic`. A thousand clients create 26,000 bindings per second. The bindings use half a
 //! gigabyte, and a starting node loads them in 20 s.
 
 mod catalog;

@@ -52,8 +52,8 @@ pub(crate) enum Row<'a> {
     Exchange(&'a str, Exchange),
     Binding(BindingRow<'a>),
     Removal(Vec<RowRef>),
-    /// Its header replaces the owners of this exchange. The exchange's own row cannot be rewritten, because its number derives
-    /// from that row's sequence.
+    /// The row's header replaces the owners of this exchange. The exchange's own row cannot be rewritten, because its number
+    /// derives from that row's sequence.
     AlternateOwners(u64),
 }
 

@@ -1,7 +1,7 @@
 //! Publishes the wills of disconnected clients, and expires their sessions.
 //!
-//! The leader of an account's session stream does this. Each process with clients writes periodic heartbeats to the same stream.
-//! If they stop, its clients have `mqtt.return_grace` to reconnect to another node before their wills are published.
+//! The leader of an account's session stream does this. Each process with clients writes periodic heartbeats to the same
+//! stream. If they stop, its clients have `mqtt.return_grace` to reconnect to another node before their wills are published.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -151,7 +151,7 @@ impl Store {
         let is_orphan = record.attached_process != 0;
         let original = record.will.is_some().then(|| record.clone());
         if is_orphan && record.conn != 0 {
-            // Its node may only be paused, and the next connection will no longer find this one in the record.
+            // The connection's node may only be paused, and the next connection will no longer find this one in the record.
             let (fence, store, account_streams) = (
                 Fence::of(self, (record.attached_process, record.conn)),
                 Arc::clone(self),

@@ -141,7 +141,7 @@ impl Routed {
 }
 
 impl Queues {
-    /// As [`Outlet::published`](mainstem_streams::Outlet::published), for dead letters.
+    /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published), for dead letters.
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         for Published { ticket, result, .. } in outcomes {
             if let Ok(number) = ticket.try_into().map(u64::from_le_bytes) {
@@ -150,7 +150,7 @@ impl Queues {
         }
     }
 
-    /// As [`Outlet::died`](mainstem_streams::Outlet::died).
+    /// Implements [`StreamEvents::on_dead_messages`](mainstem_streams::StreamEvents::on_dead_messages).
     pub fn on_dead_messages(&self, queue: &StreamRef, cause: Cause, count: u64) {
         // Expiry from a delay queue is not a death.
         if !delays::is_delay_queue(queue) {
@@ -167,7 +167,7 @@ impl Queues {
         })
     }
 
-    /// As [`Outlet::dead_letters`](mainstem_streams::Outlet::dead_letters).
+    /// Implements [`StreamEvents::dead_letters`](mainstem_streams::StreamEvents::dead_letters).
     pub fn dead_letters(self: &Arc<Self>, letters: DeadLetters) {
         let queues = Arc::clone(self);
         tokio::spawn(async move { queues.process_dead_letters(letters).await });

@@ -59,7 +59,8 @@ fn reader_of(inbox: &[u8]) -> Option<&str> {
     std::str::from_utf8(reader?).ok()
 }
 
-/// As [`Outlet::urgency`](mainstem_streams::Outlet::urgency): readers of a higher priority get messages first.
+/// Implements [`StreamEvents::reader_priority`](mainstem_streams::StreamEvents::reader_priority): readers of a higher priority
+/// get messages first.
 pub fn reader_priority(inbox: &[u8]) -> i64 {
     let priority = reader_of(inbox).and_then(|reader| reader.split_once(PRIORITY_SEPARATOR)?.1.parse().ok());
     priority.unwrap_or_default()
@@ -130,7 +131,7 @@ impl Inboxes {
         }
     }
 
-    /// As [`Outlet::deliver`](mainstem_streams::Outlet::deliver).
+    /// Implements [`StreamEvents::deliver`](mainstem_streams::StreamEvents::deliver).
     pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
         let account = self.node.accounts.get_or_create(&to.account);
         let mut injection = Injection::new(&account).gated(&self.gate);
@@ -162,7 +163,8 @@ impl Inboxes {
         }
     }
 
-    /// As [`Outlet::status`](mainstem_streams::Outlet::status): tells the reader that its pull request has ended.
+    /// Implements [`StreamEvents::status`](mainstem_streams::StreamEvents::status): tells the reader that its pull request has
+    /// ended.
     pub fn status(&self, to: &Target, status: &Status) {
         let notice = match status {
             Status::Heartbeat { .. } | Status::FlowControl { .. } => return,

@@ -1,8 +1,8 @@
 //! Queues built on streams, shared by all frontends that have them. A queue is a work-queue stream with one consumer that all
 //! its readers share.
 //!
-//! Owns queue names, arguments, creation, deletion and consumption, and the permission rules for queues, exchanges and bindings.
-//! It must not know any protocol's frames.
+//! Owns queue names, arguments, creation, deletion and consumption, and the permission rules for queues, exchanges and
+//! bindings. It must not know any protocol's frames.
 
 mod arguments;
 mod cleanup;

@@ -95,13 +95,14 @@ fn ns(ms: u64) -> u64 {
     ms.saturating_mul(MS.as_nanos() as u64).min(MAX_DURATION_NS)
 }
 
-/// As [`Outlet::queue_policy`](mainstem_streams::Outlet::queue_policy).
+/// Implements [`StreamEvents::queue_policy`](mainstem_streams::StreamEvents::queue_policy).
 pub fn policy_of(config: &StreamConfig) -> QueuePolicy {
     let arguments = Arguments::effective(&config.metadata).filter(|_| names::is_queue_name(&config.name));
     arguments.map_or_else(QueuePolicy::default, |arguments| arguments.policy())
 }
 
-/// A message's TTL for [`Outlet::life_ns`](mainstem_streams::Outlet::life_ns). As in RabbitMQ, `expiration` is in milliseconds.
+/// A message's TTL for [`StreamEvents::message_ttl_ns`](mainstem_streams::StreamEvents::message_ttl_ns). As in RabbitMQ,
+/// `expiration` is in milliseconds.
 pub fn message_ttl_ns(block: &[u8]) -> Option<u64> {
     if block.is_empty() {
         return None;

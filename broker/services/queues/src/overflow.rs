@@ -30,7 +30,7 @@ impl Queues {
     }
 
     /// Publishes to such a queue, and calls `on_outcome` with the result and `ticket`, in the form of [stream
-    /// events](mainstem_streams::Outlet::published). A rejected message is dead-lettered first.
+    /// events](mainstem_streams::StreamEvents::published). A rejected message is dead-lettered first.
     pub fn publish_or_dead_letter(
         self: &Arc<Self>,
         runtime: &Handle,

@@ -1,4 +1,5 @@
-//! Message priorities. A priority is part of the message's subject, so that the stream's subject index can find the highest one.
+//! Message priorities. A priority is part of the message's subject, so that the stream's subject index can find the highest
+//! one.
 
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{StreamRef, Streams};
@@ -24,7 +25,7 @@ pub fn subject_by_priority(streams: Option<&Streams>, stream: &StreamRef, priori
     }
 }
 
-/// As [`Outlet::urgent_subjects`](mainstem_streams::Outlet::urgent_subjects).
+/// Implements [`StreamEvents::priority_subjects`](mainstem_streams::StreamEvents::priority_subjects).
 pub fn priority_subjects(config: &StreamConfig) -> Vec<Box<str>> {
     let arguments = Arguments::from_metadata(&config.metadata).filter(|_| names::is_queue_name(&config.name));
     let highest = arguments.map_or(0, |arguments| arguments.max_priority());

@@ -280,7 +280,8 @@ impl Queues {
         metadata.is_some_and(|metadata| stream_queues::is_stream_queue(&metadata))
     }
 
-    /// As [`Outlet::unused`](mainstem_streams::Outlet::unused): deletes the queue and its messages.
+    /// Implements [`StreamEvents::on_queue_unused`](mainstem_streams::StreamEvents::on_queue_unused): deletes the queue and its
+    /// messages.
     pub fn on_unused(self: &Arc<Self>, stream: &StreamRef) {
         let (queues, stream) = (Arc::clone(self), stream.clone());
         tokio::spawn(async move {

@@ -147,7 +147,8 @@ impl Queues {
         ]
     }
 
-    /// As [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed). Call it before routing to the stream.
+    /// Implements [`StreamEvents::stream_changed`](mainstem_streams::StreamEvents::stream_changed). Call it before routing to
+    /// the stream.
     pub fn stream_changed(self: &Arc<Self>, stream: &StreamRef, config: Option<&StreamConfig>) {
         if &**stream.name() == policies::POLICY_STREAM {
             let policies = config

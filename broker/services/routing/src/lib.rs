@@ -1,7 +1,8 @@
-//! Durable routing: which streams store a subject, and when its publisher may be acknowledged.
+//! Durable routing: decides which streams store a subject, and when its publisher may be acknowledged.
 //!
-//! Owns each account's routing table ([`Routes`]), the [`publish`] call of all frontends, the [`Forwarder`], the [`Republisher`]
-//! and [`sources`]. It must not know a protocol's frames, nor what a queue, a session or a topic is: those register a [`Destination`].
+//! Owns each account's routing table ([`Routes`]), the [`publish`] call of all frontends, the [`Forwarder`], the
+//! [`Republisher`] and [`sources`]. It must not know any protocol's frames, nor about queues, sessions or topics: those
+//! register a [`Destination`].
 
 mod backlog;
 mod capture;

@@ -42,8 +42,8 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Requests a single outcome through [`Outlet::published`](mainstem_streams::Outlet::published), once all destinations have
-/// responded.
+/// Requests a single outcome through [`StreamEvents::published`](mainstem_streams::StreamEvents::published), once all
+/// destinations have responded.
 #[derive(Clone, Copy)]
 pub struct Ack<'a> {
     pub front: FrontId,

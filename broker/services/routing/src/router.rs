@@ -105,13 +105,13 @@ impl Router {
         &self.shared.runtime
     }
 
-    /// See [`Outlet::stream_changed`].
+    /// See [`StreamEvents::stream_changed`].
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         self.routes(stream.account())
             .capture(stream, config.map(|config| &config.subjects[..]));
     }
 
-    /// See [`Outlet::catch_up`].
+    /// See [`StreamEvents::catch_up`].
     pub fn catch_up(&self, stream: &StreamRef) -> BoxFuture<'static, Result<(), Error>> {
         let table = self.routes(stream.account()).table.load_full();
         let source = table.sources.iter().find(|(id, _)| *id == stream.id()).cloned();
@@ -125,7 +125,7 @@ impl Router {
         })
     }
 
-    /// See [`Outlet::published`]. Publishers receive their outcomes as stream events, under their own frontend's ID.
+    /// See [`StreamEvents::published`]. Publishers receive their outcomes as stream events, under their own frontend's ID.
     pub fn published(&self, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         self.shared.published(account, outcomes);
     }

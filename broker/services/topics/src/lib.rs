@@ -1,11 +1,11 @@
 //! Kafka's data model on streams: topics, their settings and records, consumer groups and transactions.
 //!
-//! A frontend calls [`Topics::scope`] with a principal, and every operation of that [`Scope`] checks its permissions and account limits.
-//! The crate uses the codec's record batches, error codes and version-independent structures. It must never know a connection or a
-//! request version.
+//! A frontend calls [`Topics::scope`] with a principal, and every operation of that [`Scope`] checks its permissions and
+//! account limits. The crate uses the codec's record batches, error codes and version-independent structures. It must never
+//! know a connection or a request version.
 //!
-//! Batches are stored and fetched as their producer wrote them, and converted only for other protocols. An abort removes the records
-//! of its transaction, also for `read_uncommitted` consumers.
+//! Batches are stored and fetched as their producer wrote them, and converted only for other protocols. An abort removes the
+//! records of its transaction, also for `read_uncommitted` consumers.
 
 mod admin;
 pub mod calls;

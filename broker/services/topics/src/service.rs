@@ -190,7 +190,7 @@ impl Topics {
         self.transactions.open_start_times()
     }
 
-    /// As [`Outlet::published`](mainstem_streams::Outlet::published).
+    /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published).
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         self.tickets.published(outcomes);
     }

@@ -40,7 +40,7 @@ pub struct StreamInfo {
 pub struct ClusterInfo {
     /// The cluster's name.
     pub name: Box<str>,
-    /// The name of the group that holds it, see `GroupInfo`.
+    /// The Raft group's name; see `GroupInfo`.
     pub group: Box<str>,
     /// The leader's node name, or `None` if no leader is known.
     pub leader: Option<Box<str>>,

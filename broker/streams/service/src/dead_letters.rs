@@ -35,7 +35,7 @@ pub enum Cause {
     Expired,
     /// The queue exceeded its length limit.
     MaxLength,
-    /// It reached the delivery limit.
+    /// The message reached the delivery limit.
     DeliveryLimit,
 }
 

@@ -1,8 +1,9 @@
-//! JetStream semantics: streams, their consumers, and the groups that hold them.
+//! JetStream semantics: streams, their consumers, and the Raft groups that hold them.
 //!
-//! Owns the tasks and timers of streams: proposals, delivery to consumers, the controller, calls between nodes and backups. It re-exports
-//! what its users need of `mainstem-streams-model` and `mainstem-streams-state`. It must never know a protocol: no JSON, no
-//! code numbers, no header names, no sockets. A front asks through [`Streams`] and is told through [`Outlet`].
+//! Owns the tasks and timers of streams: proposals, delivery to consumers, the controller, calls between nodes and backups. It
+//! re-exports the parts of `mainstem-streams-model` and `mainstem-streams-state` that its users need. It must not depend on any
+//! protocol: no JSON, error codes, header names or sockets. Frontends call [`Streams`] and receive callbacks through
+//! [`StreamEvents`].
 
 mod account;
 mod api;

@@ -1,8 +1,8 @@
 //! The replicated state machines of streams: the effect of applying a log entry.
 //!
-//! Owns the state machines of data groups and of the metadata group, the encoding of their rows, counter totals and the format of backup
-//! archives. Applying is deterministic, so this crate must not read a clock, spawn a task or use the network. It must not depend on the
-//! stream service or know a protocol.
+//! Owns the state machines of data groups and of the metadata group, the encoding of their rows, counter totals and the format
+//! of backup archives. Applying is deterministic, so this crate must not read a clock, spawn a task or use the network. It must
+//! not depend on the stream service or know a protocol.
 
 pub mod backup;
 pub mod counter;

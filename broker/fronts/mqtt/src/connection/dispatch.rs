@@ -48,7 +48,7 @@ pub struct Session {
     pub(crate) scram: Option<Box<Scram>>,
     /// Set once the client is authenticated.
     pub(crate) registration: Option<Registration>,
-    /// Its slot in the account's connection limit, taken after any takeover.
+    /// The client's slot in the account's connection limit, taken after any takeover.
     pub(crate) connected: Option<Connected>,
     pub(crate) last_inbound: Instant,
     /// Time of the next keep alive check. The timer also fires earlier, for write deadlines.

@@ -1,4 +1,4 @@
-//! Clients inside this process, such as bridges: each has a pipe of its own, and is not asked who it is.
+//! In-process clients, such as bridges. Each has its own in-memory pipe and skips authentication.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub enum SessionLeader {
 /// The state that a client finds when it resumes its session.
 #[derive(Clone, Debug, Default)]
 pub struct SessionSummary {
-    /// Its topic filters, with their QoS.
+    /// The session's topic filters, with their QoS.
     pub filters: Vec<(String, u8)>,
     /// Packet IDs of the QoS 2 messages that it has published and not yet released.
     pub received: Vec<u16>,
@@ -54,7 +54,8 @@ pub(crate) fn principal(account: Arc<Account>) -> Principal {
 }
 
 impl Front {
-    /// A connection to this front that needs no listener, no password and no permissions. CONNECT names the account as its user.
+    /// Opens a connection to this frontend that needs no listener, password or permissions. The user name in CONNECT selects
+    /// the account.
     pub fn connect_in_process(self: &Arc<Self>) -> Pipe {
         embedded::connect_from::<Session>(self, IN_PROCESS_ADDR, None)
     }

@@ -1,4 +1,4 @@
-//! From the stream of messages to the sessions of this node: the store reads it once, and it is fanned out on each worker.
+//! Fans out the message stream, which the store reads once per node, to the sessions on each worker.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

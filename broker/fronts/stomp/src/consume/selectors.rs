@@ -41,7 +41,7 @@ pub(crate) fn matches_headers(selector: &Selector, block: &[u8]) -> bool {
     })
 }
 
-/// Implements [`Outlet::selector`](mainstem_streams::Outlet::selector).
+/// Implements [`StreamEvents::selector`](mainstem_streams::StreamEvents::selector).
 pub fn selector_of(inbox: &[u8]) -> Option<mainstem_streams::Selector> {
     let selector = Selector::parse(&mainstem_queues::selector_of(inbox)?).ok()?;
     Some(mainstem_streams::Selector::new(move |block| {

@@ -9,7 +9,7 @@ use crate::connection::dispatch;
 use crate::connection::{Connection, Local, WithClient};
 use crate::error::{CloseReason, Kind};
 
-/// Implements [`Outlet::published`](mainstem_streams::Outlet::published) for STOMP publishes.
+/// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published) for STOMP publishes.
 pub fn published(node: &Node, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
     notify_workers(node, outcomes, on_outcomes);
 }

@@ -1,4 +1,4 @@
-//! Removing a stored session.
+//! Deletes a stored session.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -87,7 +87,7 @@ impl QueueRequester {
             match store.queues.lifetime_of(&found).owner {
                 Some(owner) if owner == self.owner => return Ok(found),
                 Some(owner) if is_owner_connected(self.principal.account(), &owner) => break,
-                // Its owner has disconnected, so the queue is being deleted.
+                // The queue's owner has disconnected, so it is being deleted.
                 Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 None => return Ok(found),
             }

@@ -1,6 +1,6 @@
-//! Mirrors and sources. As with `mainstem.to`, a task on the origin's leader (a *feed*) forwards committed messages, each linked
-//! to its predecessor. The destination's own mark or last sequence is the only stored position, so it is harmless if two nodes
-//! forward at once.
+//! Mirrors and sources. As with `mainstem.to`, a task on the origin's leader (a *feed*) forwards committed messages, each
+//! linked to its predecessor. The destination's own mark or last sequence is the only stored position, so it is harmless if two
+//! nodes forward at once.
 
 mod feed;
 mod rewind;
@@ -98,7 +98,7 @@ impl Sources {
         self.feeds.send_replace(Feeds::default());
     }
 
-    /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
+    /// See [`StreamEvents::stream_changed`](mainstem_streams::StreamEvents::stream_changed).
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         let mut destinations = self.destinations.lock();
         let before = match config.filter(|config| config.origins().next().is_some()) {

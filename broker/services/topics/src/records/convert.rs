@@ -123,7 +123,7 @@ pub(crate) fn rebuild_without(
     Ok(builder.finish())
 }
 
-/// As [`Outlet::thin`](mainstem_streams::Outlet::thin).
+/// Implements [`StreamEvents::compact_batch`](mainstem_streams::StreamEvents::compact_batch).
 pub fn thin(stored: &Stored<'_>, deleted: &[u64]) -> Option<Vec<u8>> {
     let (batch, _) = Batch::read(stored.data)
         .ok()

@@ -1,6 +1,7 @@
 //! The topic settings `mainstem.from` and `mainstem.to`, which connect topics to subjects.
 //!
-//! The metadata of partition 0 decides for the whole topic. Every node derives its routes from it and from the owners' current permissions.
+//! The metadata of partition 0 decides for the whole topic. Every node derives its routes from it and from the owners' current
+//! permissions.
 
 mod capture;
 mod chunk;
@@ -124,7 +125,7 @@ impl TopicRoutes {
         self.registry.open(streams);
     }
 
-    /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
+    /// See [`StreamEvents::stream_changed`](mainstem_streams::StreamEvents::stream_changed).
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         if config.is_some() && stream.name()[..] == *mainstem_schema_registry::STREAM {
             let source = SchemaSource(self.registry.validator(stream.account()));

@@ -1,10 +1,11 @@
-//! Deadlock avoidance for streams that republish to each other in a cycle. If all of their outboxes were full, none could drain.
+//! Deadlock avoidance for streams that republish to each other in a cycle. If all of their outboxes were full, none could
+//! drain.
 
 use mainstem_record::headers;
 
 use crate::format_version::Format6;
 
-/// How a full outbox treats a copy. Format 6.
+/// The handling of a copy when the outbox is full. Format 6.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cycle {
     /// The copy comes from outside any cycle, and is refused like a publish.

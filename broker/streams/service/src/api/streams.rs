@@ -150,7 +150,7 @@ impl Streams {
         };
         let deleted = if let Some(DeletionIntent(prepared)) = intent {
             let (id, expected) = (prepared.id, StreamConfig::clone(&prepared.config));
-            // It may be refused, so the stream keeps its routes until it commits.
+            // The change may be refused, so the stream keeps its routes until it commits.
             let deleted = self.change_stream(&MetaCommand::DeleteIf { id, expected }).await;
             deleted.inspect(|_| unroute())
         } else {

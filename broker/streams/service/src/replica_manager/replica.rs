@@ -199,7 +199,7 @@ fn read_entries(
             Ok(stored) => Some(mainstem_raft::payload(&stored)),
             Err(StorageError::Missing { .. }) => None,
             Err(StorageError::NotCached) => break,
-            // What precedes a damaged entry stays readable. The next read reports the error.
+            // Entries before a damaged one stay readable. The next read reports the error.
             Err(_) if !entries.is_empty() => break,
             Err(error) => return Err(error),
         };

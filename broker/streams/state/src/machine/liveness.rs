@@ -48,7 +48,7 @@ impl Liveness for GroupMachine {
 }
 
 impl GroupMachine {
-    /// An entry that is stripped, with its batches written anew without their messages that were removed; `None`: it stays as it is.
+    /// Rewrites the batch records of a stripped entry without their removed messages. `None` if the entry is unchanged.
     ///
     /// `rewrite` returns a batch's data without the messages of the given numbers, or `None` if that is no shorter.
     pub fn compact_batches(

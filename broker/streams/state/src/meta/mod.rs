@@ -1,7 +1,7 @@
-//! The meta group: names of streams, their subjects, and which group holds them.
+//! The metadata group: stream names, subjects and placement, and the cluster's nodes and groups.
 //!
-//! A name is taken here first; the stream itself begins, changes and ends by entries of its data group. What a crash
-//! leaves between the two is put right at start (`Streams::start`).
+//! A stream's name is claimed here first; the stream itself is created, updated and deleted by entries of its data group.
+//! Inconsistencies that a crash leaves between the two are reconciled at startup (`Streams::start`).
 
 mod catalog;
 mod command;
