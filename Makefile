@@ -59,7 +59,7 @@ restart: build ## build, then do a rolling restart of `make cluster`
 ##@ Check
 .PHONY: test
 test: test-programs clients ## install what the tests need, then run all of them
-	@echo "running the tests in two lanes: each part prints its results when it ends"
+	@echo "running the tests in two parallel jobs: each part prints its results when it ends"
 	@$(MAKE) $(BUILT) --jobs=2 --output-sync=recurse --keep-going tests/torture tests/black-box tests/crates test-manual loom
 
 # Test programs are selected by name: selecting packages would rebuild them with other features.
@@ -202,7 +202,7 @@ $(PREVIOUS)/%/mainstem:
 	    --config 'profile.release.package."*".debug=false' -- -C 'link-arg=-Wl,-rpath,$$ORIGIN/lib'
 	@mkdir -p $(@D) && $(WITH_ROCKSDB) --install $(@D)
 	@install -m 755 $(CARGO_TARGET_DIR)/release/mainstem $@
-	@# Cargo takes packages of two folders for one: what was built there must not count as built here.
+	@# Cargo takes packages of two directories for one: what was built there must not count as built here.
 	@git ls-files -z '*.rs' '*Cargo.toml' | xargs -0 touch
 	git worktree remove --force $(PREVIOUS)/source
 
