@@ -178,11 +178,13 @@ PREVIOUS_BIN = $(PREVIOUS)/$(shell git rev-parse --verify --short=12 '$(FROM)^{c
 
 # Skips the tests that do not apply to FROM: it may predate queues and topics, and each format's test needs an older format.
 has = $(shell git merge-base --is-ancestor $(1) '$(FROM)' && echo yes)
+# Older commits call the constant LEVEL.
+has_format = $(shell git grep -lE '(LEVEL|FORMAT_VERSION): u32 = $(1)' '$(FROM)' -- broker/streams)
 NOT_FROM = $(if $(call has,ba538af),,--skip queues:: --skip level:: --skip batches::) \
-    $(if $(shell git grep -l 'LEVEL: u32 = [123]' '$(FROM)' -- broker/streams),,--skip batches::) \
-    $(if $(shell git grep -l 'LEVEL: u32 = 1' '$(FROM)' -- broker/streams),,--skip level::) \
-    $(if $(shell git grep -l 'LEVEL: u32 = [23]' '$(FROM)' -- broker/streams),,--skip routing::) \
-    $(if $(and $(call has,fc8c57df),$(shell git grep -l 'LEVEL: u32 = 5' '$(FROM)' -- broker/streams)),,--skip format_6::)
+    $(if $(call has_format,[123]),,--skip batches::) \
+    $(if $(call has_format,1),,--skip level::) \
+    $(if $(call has_format,[23]),,--skip routing::) \
+    $(if $(and $(call has,fc8c57df),$(call has_format,5)),,--skip format_6::)
 
 # The old binary is built first, so that the target directory ends up with the current one.
 .PHONY: upgrade
