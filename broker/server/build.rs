@@ -2,7 +2,7 @@
 
 use std::env;
 
-/// `rocksdb::crc32c::Extend`.
+/// Mangled name of `rocksdb::crc32c::Extend`.
 const CRC32C: &str = "_ZN7rocksdb6crc32c6ExtendEjPKcm";
 
 fn is_set(variable: &str) -> bool {
@@ -11,7 +11,7 @@ fn is_set(variable: &str) -> bool {
 }
 
 fn main() {
-    // The same variables decide how librocksdb-sys links.
+    // These are the variables that make librocksdb-sys link RocksDB dynamically.
     if is_set("ROCKSDB_LIB_DIR") && !is_set("ROCKSDB_STATIC") {
         // `--wrap` does not reach into a shared library, but a symbol that the executable exports takes precedence.
         println!("cargo::rustc-env=CRC32C_SYMBOL={CRC32C}");

@@ -31,13 +31,14 @@ const NOTICE_FORMAT_VERSION: u32 = 3;
 const NOTICE_TTL: Duration = Duration::from_millis(2500);
 /// The metadata group is small, and deleting any stream needs it: it is always replicated.
 const METADATA: GroupId = GroupId(0);
-/// How far behind the commit index a follower may be and still count as keeping up.
+/// Bytes of log by which a follower may trail the commit index and still count as keeping up.
 pub const CAUGHT_UP_BYTES: u64 = 1 << 20;
 
-/// Deletions and acknowledgements are smaller than this, and are not deferred.
+/// Unwritten append bytes that a follower accepts even on a full disk, so that deletions and acknowledgements are never
+/// deferred.
 const UNDEFERRED_BYTES: u64 = 32 << 10;
 
-/// The latest notice of each peer.
+/// Arrival time and spare bytes of each peer's latest disk-full notice.
 #[derive(Default)]
 pub struct FullPeers(Mutex<BTreeMap<NodeId, (Instant, u64)>>);
 

@@ -234,8 +234,9 @@ fn handle_vote(
     });
 }
 
-/// A replica that was removed and added again may have forgotten acknowledgements, so it votes only once it has a log. Exempt
-/// are initial voters, which never had a log, and rejoining in-memory replicas, whose votes `Rejoin` restricts.
+/// Whether this replica may vote, given that its log may be empty. A replica that was removed and added again may have forgotten
+/// acknowledgements, so it votes only once it has a log. Exempt are initial voters, which never had a log, and rejoining
+/// in-memory replicas, whose votes `Rejoin` restricts.
 fn may_vote_by_log(member: &Member) -> bool {
     if !member.log.is_new() || !member.rejoin.may_lead() {
         return true;

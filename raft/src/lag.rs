@@ -29,9 +29,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while the log grows and free space is low.
 const LOW_SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Kept for lagging replicas even on a full disk: a healthy follower may be that far behind.
+/// Log bytes retained for lagging replicas even on a full disk: a healthy follower may be that far behind.
 const MIN_LAG_BYTES: u64 = 4 << 20;
-/// Less is not worth the state flush that a purge takes.
+/// Smallest purge that is worth the state flush that it requires.
 const MIN_PURGE_BYTES: u64 = 256 << 10;
 
 /// Returns the log size that may accumulate before a purge, given the free space.
@@ -74,7 +74,7 @@ struct LagMonitor {
     over_limit: ReplicaSet,
     /// Replicas for which no log is retained as of the last check.
     abandoned: ReplicaSet,
-    /// The floor last announced for each group.
+    /// The retention floor last sent to the followers of each group.
     announced_floors: BTreeMap<GroupId, u64>,
     stalls: StallDetector,
     /// The sum of all applied indexes at the last check.
@@ -145,8 +145,8 @@ impl LagMonitor {
         })
     }
 
-    /// Sends a changed floor to the followers, if this node is the leader. Regular heartbeats carry it too, but are skipped
-    /// while entries are flowing.
+    /// Sends a changed retention floor to the followers, if this node is the leader. Regular heartbeats carry it too, but are
+    /// skipped while entries are flowing.
     fn announce_floor(&mut self, network: &Network, group: GroupId, member: &Member) {
         let server = member.raft.server_metrics().borrow_watched().clone();
         let floor = retention_floor(&member.raft, &member.shared);

@@ -266,7 +266,7 @@ impl RaftNetworkV2<Types> for Peer {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let network = self.network()?;
         if !network.can_send_snapshot(self.target) {
-            // Taking a view is expensive, and the node may stay down for a long time.
+            // Taking a snapshot view of the state is expensive, and the peer may stay down for a long time.
             return Err(unreachable("the node is not connected").into());
         }
         let group = self.group.group;

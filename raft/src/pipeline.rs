@@ -18,9 +18,10 @@ use crate::types::Types;
 use crate::window::Window;
 use crate::wire::{AppendRequest, AppendResponse};
 
-/// Requests of one group in flight to one peer.
+/// Maximum append requests of one group in flight to one peer.
 const MAX_IN_FLIGHT: usize = 32;
-/// Time without progress. A peer's disk may stall for seconds, and resending entries only makes it slower.
+/// Time without progress after which an append fails. It is long because a peer's disk may stall for seconds, and resending
+/// entries only makes it slower.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum delay of a commit-only request while waiting for entries. Only reads on followers notice it.
 const COMMIT_DELAY: Duration = Duration::from_millis(2);

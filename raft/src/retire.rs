@@ -12,7 +12,7 @@ use crate::single_voter::await_write;
 use crate::snapshot;
 use crate::types::{LeaderId, LogId};
 
-/// Values of [`Note::Removing`].
+/// Values of [`Note::Removing`]: the replica leaves the group (`REMOVED`), or stays a member and keeps its vote (`DISCARDED`).
 const REMOVED: &[u8] = &[1];
 const DISCARDED: &[u8] = &[2];
 

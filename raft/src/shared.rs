@@ -26,7 +26,8 @@ pub struct Shared {
     /// The index below which openraft has been asked to purge.
     purge_target: AtomicU64,
     pub is_stalled: AtomicBool,
-    /// The entries below this index are committed, and their snapshot fits only in place of this replica.
+    /// End index (exclusive) of a leader's snapshot that fits on disk only if this replica is discarded first; 0 if there is
+    /// none.
     pub superseded_by: AtomicU64,
     /// The first index of the append that was last deferred for lack of space.
     pub deferred: AtomicU64,

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 const TARGET_LATENCY: Duration = Duration::from_secs(1);
 const MIN_BYTES: usize = 256 << 10;
-/// A larger request is sent alone.
+/// Maximum bytes in flight to one peer. A larger request is sent alone.
 const MAX_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
@@ -29,11 +29,11 @@ struct State {
     in_flight: usize,
 }
 
-/// A request's share of the window, until it is dropped.
+/// A request's share of the flow control window, released on drop.
 pub struct Permit {
     window: Arc<Window>,
     bytes: usize,
-    /// Bytes in flight when it was sent, including its own.
+    /// Bytes in flight when the request was sent, including its own.
     in_flight: usize,
     sent_at: Instant,
 }
@@ -74,7 +74,8 @@ impl Window {
 }
 
 impl Permit {
-    /// The peer has responded. A quick response shows only a lower bound of the link's rate, so it never shrinks the window.
+    /// Adjusts the window size to the latency of the peer's response. A quick response shows only a lower bound of the link's
+    /// rate, so it never shrinks the window.
     pub fn acknowledged(self) {
         let latency = self.sent_at.elapsed().max(Duration::from_millis(1));
         let carried = (self.in_flight as f64 * TARGET_LATENCY.div_duration_f64(latency)) as usize;

@@ -44,7 +44,7 @@ pub struct State {
     pub next_restorable: u64,
     /// Incremented on each truncation, to invalidate cached frames that may contain removed entries.
     pub generation: u64,
-    /// Only the writer changes this.
+    /// The segments that hold the entries on disk, by index range. Only the log writer changes this.
     pub runs: Runs,
     tail: VecDeque<Bytes>,
     /// All entries of an in-memory group.
@@ -168,7 +168,7 @@ impl State {
         first
     }
 
-    /// First index in the tail.
+    /// First index in the tail, the recent entries that are kept in memory.
     fn tail_first(&self) -> u64 {
         self.next - self.tail.len() as u64
     }

@@ -107,7 +107,7 @@ pub struct WrittenBytes {
     pub wal: u64,
     pub flush: u64,
     pub compaction: u64,
-    /// Bytes copied by the cleaner. They are also included in `flush`.
+    /// Bytes that the cleaner copied into cold segments. They are also included in `flush`.
     pub cold: u64,
     pub watermark: u64,
     pub state_flush: u64,

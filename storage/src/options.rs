@@ -58,7 +58,7 @@ const LONG_LOG_SEGMENTS: u64 = 4_096;
 /// full.
 const BALLAST_DIVISOR: u64 = 16;
 
-/// A message may be larger than a segment, and is written twice.
+/// Lower bound of the ballast file's size. It must fit one message, which may be larger than a segment and is written twice.
 const MIN_BALLAST_BYTES: u64 = 4 << 20;
 
 impl Options {

@@ -45,7 +45,7 @@ impl Runs {
         self.find(index).or_else(after)
     }
 
-    /// One past the last index.
+    /// One past the last index of the last run, or `None` if there are no runs.
     pub fn next(&self) -> Option<u64> {
         self.0.last_key_value().map(|(_, run)| run.last + 1)
     }

@@ -20,7 +20,8 @@ use crate::log::{FreeSpace, StorageError};
 /// Minimum free inodes. Flushing and reopening the store create files.
 const MIN_FILES: u64 = 48;
 
-/// A snapshot's header and end marker are smaller than this, and may take more of the reserve.
+/// Staged snapshot chunks below this size, such as the header and the end marker, may use more of the reserved space than
+/// others.
 const SMALL_CHUNK_BYTES: u64 = 64 << 10;
 
 /// Monitors the free space of a data directory.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::log::StorageError;
 
-/// Batch size of a [`Replacement`].
+/// Batch size of a [`RowReplacement`].
 const REPLACEMENT_BATCH_BYTES: usize = 1 << 20;
 
 /// Writes that take effect atomically.
@@ -152,8 +152,8 @@ pub fn scan(
 }
 
 /// Replaces all rows of a key range, in batches of bounded size. This is not atomic: until it is
-/// [finished](Replacement::finish), a crash can leave old or partial new rows. The caller must first set a durable marker such
-/// as [`crate::Note::Installing`], remove it afterwards, and start over if it finds the marker at startup.
+/// [finished](RowReplacement::finish), a crash can leave old or partial new rows. The caller must first set a durable marker
+/// such as [`crate::Note::Installing`], remove it afterwards, and start over if it finds the marker at startup.
 pub struct Replacement<'a> {
     state: &'a dyn StateStore,
     batch: Batch,

@@ -73,7 +73,7 @@ impl DatabaseMarks {
 pub struct Watermark {
     path: PathBuf,
     inner: Mutex<Inner>,
-    /// Has its own lock, so that the log writer never waits for this file.
+    /// The databases' durable positions. They have their own lock, so that the log writer never waits for a write of this file.
     databases: Mutex<DatabaseMarks>,
 }
 

@@ -11,7 +11,7 @@ use crate::jetstream::Api;
 use crate::operator::until;
 use crate::random::Random;
 
-/// A publish that is in flight during a failover may get no response.
+/// Timeout after which a publish is resent, because one that is in flight during a failover may get no response.
 const RETRY_AFTER: Duration = Duration::from_secs(15);
 
 /// The configuration of a stream that keeps the last `max_msgs` messages (-1: all).

@@ -48,7 +48,7 @@ pub const CHECKS: [&str; 25] = [
     "steady",
 ];
 
-/// Checks of the MQTT programs; the last two need MQTT 5.
+/// Names of the checks that the MQTT client programs run; the last two need MQTT 5.
 const MQTT_CHECKS: [&str; 7] = [
     "pub_sub",
     "wildcards",

@@ -50,13 +50,13 @@ impl Link {
         Ok(link)
     }
 
-    /// Sets the rate in bytes per second, and resets [`Link::carried`].
+    /// Sets the rate limit in bytes per second, and resets [`Link::forwarded_bytes`].
     pub fn limit(&self, rate: u64) {
         self.carried.store(0, Relaxed);
         self.rate.store(rate, Relaxed);
     }
 
-    /// Bytes forwarded towards the port.
+    /// Returns the bytes forwarded toward the target port since the rate was last set.
     pub fn carried(&self) -> u64 {
         self.carried.load(Relaxed)
     }

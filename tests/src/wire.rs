@@ -12,7 +12,7 @@ use tokio::io::{
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Limit for reading or writing one frame; about a thousand times what a healthy broker needs.
+/// Timeout for reading or writing one frame; about a thousand times what a healthy broker needs.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A frame from the server. PINGs are answered automatically and never returned.

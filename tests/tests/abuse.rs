@@ -109,7 +109,8 @@ async fn subscriptions_of_one_connection_are_bounded() -> Result<()> {
     Ok(())
 }
 
-/// Closing a socket with unread input resets it, so a client that is still sending could miss the error.
+/// A client that is refused while still sending must receive the `-ERR`: closing a socket with unread input resets it, which
+/// could discard the error.
 #[tokio::test]
 async fn a_client_refused_mid_payload_receives_the_error() -> Result<()> {
     let server = start("max_payload: 1000")?;
@@ -411,7 +412,8 @@ async fn malformed_input_does_not_affect_other_clients() -> Result<()> {
     until_no_clients(&server, read_stat(&server, "/subsz", "num_subscriptions")?).await
 }
 
-/// Client libraries rely on this in `drain`: UNSUB and a flush must still deliver earlier messages.
+/// Messages published before an UNSUB must arrive before the following PONG, even if a worker stalls. Client libraries rely on
+/// this in `drain`.
 #[tokio::test]
 async fn messages_flushed_before_unsub_are_delivered_by_a_stalled_worker() -> Result<()> {
     let launch = Launch::serve(&binaries::broker()?, "limits: { workers: 2 }")?;

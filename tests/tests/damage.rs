@@ -88,7 +88,8 @@ fn start(dir: &Path) -> Result<Server> {
         .start()
 }
 
-/// Mixes messages with garbage until cleaning has copied some of them to a new table in `cold/`.
+/// Publishes test messages mixed with short-lived ones, until log cleaning has copied surviving messages to a new SST file in
+/// `cold/`.
 async fn churn(api: &mut Api, messages: &mut BTreeMap<u64, String>, dir: &Path) -> Result<()> {
     let newest = || -> Result<_> {
         let cold = files(&store_dir(dir).join("jetstream/cold"))?;
@@ -305,7 +306,8 @@ async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Res
         log.contains("read-only"),
         "it refuses to store, and does not say why: {log}"
     );
-    // Purged entries are verified when they are read, after a normal start.
+    // Damage to the files of purged log entries is found only when they are read, after a normal start has already changed the
+    // store.
     let is_segment = ["log/*.sst", "log/*.blob", "cold/*.sst", "cold/*.blob"].contains(&kind);
     if starts_read_only || !(original.is_cleaned && is_segment) {
         check_unchanged(dir, &before).context(log)?;
@@ -354,7 +356,7 @@ async fn check_repair(kind: &str, dir: &Path, original: &IntactStore) -> Result<
     let mut api = Api::open(&server).await?;
     let lost = missing(&mut api, &original.messages).await?;
     let count = lost.len();
-    // A complete log rebuilds the state.
+    // If the log was never purged, damaged state is rebuilt from it, so no message may be lost.
     ensure!(
         count == 0 || original.is_cleaned || !kind.starts_with("state/"),
         "{count} are gone: {report}"

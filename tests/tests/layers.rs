@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-/// A crate may depend on its own layer and on earlier ones.
+/// Directories of the layers, lowest first. A crate may depend on its own layer and on earlier ones.
 const LAYERS: [&str; 16] = [
     "proto",
     "benches/load",
@@ -25,7 +25,7 @@ const LAYERS: [&str; 16] = [
     "benches/micro",
     "tests",
 ];
-/// Libraries for frontends. All other crates in `broker/fronts` serve a protocol.
+/// Crates in `broker/fronts` that are shared libraries. Every other crate there serves a protocol.
 const FRONTEND_LIBRARIES: [&str; 4] = ["common", "http-common", "queues", "clients"];
 
 fn layer(directory: &Path) -> Result<usize> {

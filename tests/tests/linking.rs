@@ -1,4 +1,4 @@
-//! How `make build` links RocksDB.
+//! Tests that a copy of the built `bin` directory runs, and that a shared RocksDB library uses the broker's CRC32C function.
 
 use std::process::Command;
 

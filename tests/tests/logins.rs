@@ -43,7 +43,7 @@ async fn slow_password_checks_do_not_delay_messages() -> Result<()> {
     for _ in 0..LOGINS {
         logins.spawn(expect_refused_login(address));
     }
-    // Once all have connected, most logins are still being verified or queued.
+    // Wait until all clients have connected. At that point most logins are still being verified or queued.
     until(&server, "/varz", |varz| varz["total_connections"] == LOGINS + 2).await?;
     for round in 0..ROUNDS {
         requester.publish("questions", round.to_string()).await?;

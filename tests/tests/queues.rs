@@ -19,10 +19,10 @@ const TWO_WORKERS: &str = "limits:\n  workers: 2\n";
 /// Number of members that repeatedly join and leave; more than the number of workers.
 const MEMBERS: u64 = 6;
 const MESSAGES: u64 = 10_000;
-/// Number of messages per publisher round trip.
+/// Number of messages that the publisher sends between two PING/PONG round trips.
 const BATCH: u64 = 100;
 
-/// The outcome of one message, with its number.
+/// The outcome of one published request, with the request's number.
 #[derive(Debug)]
 enum MemberOutcome {
     Delivered(u64),
@@ -66,7 +66,7 @@ async fn join_and_leave(
     Ok(cycles)
 }
 
-/// Remains in the group until the test ends.
+/// Acts as a permanent member of the queue group, reporting each message that it receives until the test ends.
 async fn stay_subscribed(mut wire: Wire<TcpStream>, outcomes: mpsc::Sender<MemberOutcome>) -> Result<()> {
     while let Ok(message) = wire.message().await {
         report(&outcomes, vec![message]).await?;
@@ -132,7 +132,8 @@ async fn collect_outcomes(outcomes: &mut mpsc::Receiver<MemberOutcome>) -> Resul
     Ok((delivered, refused))
 }
 
-/// Runs the publisher and the members. Returns the delivered and refused counts.
+/// Runs the publisher while queue group members join and leave. Returns how many requests were delivered and how many got "no
+/// responders".
 async fn churn(server: &Server, with_permanent_member: bool) -> Result<(u64, u64)> {
     let address = server.nats_address()?;
     let (sender, mut outcomes) = mpsc::channel(1024);

@@ -9,9 +9,9 @@ use mainstem_tests::server::{Launch, Server, WAIT_TIMEOUT};
 
 const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: here\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
-/// FIN and the opcode of a binary message.
+/// First byte of a binary WebSocket frame: the FIN bit and the opcode.
 const BINARY: u8 = 0x82;
-/// FIN and the opcode of a close frame.
+/// First byte of a close frame: the FIN bit and the opcode.
 const CLOSE: u8 = 0x88;
 /// Clients must mask their frames (RFC 6455, 5.2). An all-zero mask leaves the payload unchanged.
 const MASKED: u8 = 0x80;

@@ -11,8 +11,8 @@ pub struct Batch {
 pub const MAX_BATCH_BYTES: usize = 64 << 10;
 
 impl Batch {
-    /// Builds rounds of one message per subject: as many rounds as fit into `max_bytes`, and at least one. All `subjects` must
-    /// have the same length.
+    /// Builds a batch by repeating a round of one message per subject, as often as fits into `max_bytes` and at least once. All
+    /// `subjects` must have the same length.
     #[must_use]
     pub fn new(subjects: &[String], payload_bytes: usize, max_bytes: usize) -> Self {
         let mut bytes = Vec::new();

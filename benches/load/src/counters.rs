@@ -67,7 +67,7 @@ impl RunCounters {
         self.expected.store(deliveries, Relaxed);
     }
 
-    /// Whether [`Self::expect`] has been called.
+    /// Whether [`Self::set_expected`] has been called.
     #[must_use]
     pub fn is_expected_known(&self) -> bool {
         self.expected.load(Relaxed) != u64::MAX

@@ -29,10 +29,10 @@ use crate::units::{saturating_nanos, thousands};
 #[derive(Clone, Debug)]
 pub struct FixedRateLatency {
     pub publishers: usize,
-    /// Each subscriber gets every message.
+    /// Number of subscribers; each gets every message.
     pub subscribers: usize,
     pub subject: String,
-    /// At least 8, because the payload carries the scheduled send time.
+    /// Payload size; at least 8, because the payload carries the scheduled send time.
     pub payload_bytes: usize,
     /// Messages per second, over all publishers.
     pub rate: u64,

@@ -1,8 +1,8 @@
 //! The load generator behind `mainstem bench`. It runs against any NATS, MQTT, AMQP 0-9-1 or Kafka broker.
 //!
 //! Owns minimal clients over plain sockets, the benchmarks ([`flow`], [`request`], [`latency`], [`idle`], [`listen`],
-//! [`stored`], [`mqtt`], [`amqp`], [`kafka`]), their reports, and the comparison of brokers ([`compare`]). It must use less CPU
-//! than the broker, or it would measure itself. So publishers write prebuilt batches, and subscribers of fixed-size messages
+//! [`jetstream`], [`mqtt`], [`amqp`], [`kafka`]), their reports, and the comparison of brokers ([`compare`]). It must use less
+//! CPU than the broker, or it would measure itself. So publishers write prebuilt batches, and subscribers of fixed-size messages
 //! count bytes without copying them out of the kernel. Every report includes the generator's own CPU use.
 //!
 //! Linux only, because of epoll, `MSG_TRUNC` and `/proc`. It shares only the AMQP and Kafka codecs with the broker.

@@ -22,7 +22,7 @@ pub struct Listen {
     pub subscribers: usize,
     pub subject: String,
     pub queue_group: Option<String>,
-    /// Counted over all subscribers, starting at the first message.
+    /// Stop condition, counted over all subscribers and starting at the first message.
     pub stop: Stop,
     pub background: Background,
 }

@@ -28,7 +28,7 @@ impl ProcessUsage {
         Ok(Self {
             pid,
             cpu: usage::cpu_time(pid)?,
-            // Not readable for another user's process.
+            // `None` for another user's process, whose I/O counters are not readable.
             written_bytes: usage::written_bytes(pid).ok(),
         })
     }

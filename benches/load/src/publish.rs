@@ -52,7 +52,7 @@ impl Publisher {
         self.sent_bytes >= self.limit_bytes
     }
 
-    /// Lowers the limit to the end of the partly written message.
+    /// Lowers the byte limit so that publishing stops at the end of the partly written message.
     fn stop_soon(&mut self) {
         let messages = self.sent_bytes.div_ceil(self.batch.message_len());
         self.limit_bytes = self.limit_bytes.min(messages * self.batch.message_len());

@@ -140,8 +140,8 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Compares `bytes` with `expected` messages. Server PINGs among the bytes are rounded away, as long as they total less than
-    /// one message.
+    /// Builds a tally from `bytes` received, given the size of a message and the `expected` message count. Server PINGs among
+    /// the bytes are rounded away, as long as they total less than one message.
     #[must_use]
     pub fn from_bytes(bytes: u64, message_len: u64, expected: u64) -> Self {
         let delivered = bytes / message_len;

@@ -25,7 +25,7 @@ use crate::units::saturating_nanos;
 #[derive(Clone, Debug)]
 pub struct Requests {
     pub requesters: usize,
-    /// Responders are members of one queue group.
+    /// Number of responders, which form one queue group.
     pub responders: usize,
     pub subject: String,
     /// Payload size of both request and reply.

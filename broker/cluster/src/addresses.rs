@@ -115,8 +115,8 @@ impl AddressBook {
     }
 }
 
-/// Parses the nodes listed after the vote in a hello's `extra`, each as `[ID u64][length u16][address]`, little-endian. Stops at
-/// the first malformed entry.
+/// Parses the peer list in `Hello::extra`. It follows the 8-byte bootstrap vote, with each node as `[ID u64][length
+/// u16][address]`, little-endian. Stops at the first malformed entry.
 pub(crate) fn reported_nodes(extra: &[u8]) -> Vec<(NodeId, String)> {
     let mut nodes = Vec::new();
     let mut rest = extra.get(8..).unwrap_or_default();

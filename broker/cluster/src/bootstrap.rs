@@ -19,7 +19,8 @@ use crate::addresses::{AddressBook, reported_nodes};
 /// Timeout for probing one address.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time within which most running nodes respond.
+/// Time after which a probe round records the nodes that connected to this one, without waiting for slower probes. Most running
+/// nodes respond within it.
 const PROMPT_RESPONSE_TIME: Duration = Duration::from_millis(10);
 
 /// Interval between probe rounds before the node is in a cluster, and after.
@@ -103,8 +104,8 @@ impl Discovery {
         self.discovered.subscribe()
     }
 
-    /// Returns the other nodes that voted for this one. They become its founding members, and any rival majority would need one
-    /// of them.
+    /// Returns the other nodes that voted for this one. They become the new cluster's founding members; any rival majority would
+    /// need one of them.
     pub fn voters(&self) -> BTreeMap<NodeId, String> {
         self.voters.clone()
     }
@@ -169,8 +170,8 @@ impl Discovery {
         }
     }
 
-    /// Probes all addresses. Responders are recorded at once, and nodes that connected from elsewhere once the prompt responses
-    /// are in.
+    /// Probes all configured addresses concurrently, and updates the address book as responses arrive. Nodes that connected to
+    /// this one are added after [`PROMPT_RESPONSE_TIME`] and at the end of the round.
     async fn probe_all(&mut self) -> Responses {
         let mut probes = JoinSet::new();
         for (at, address) in self.addresses.iter().cloned().enumerate() {

@@ -49,8 +49,8 @@ enum State {
     Refused,
 }
 
-/// Shared by all messages received since the last fence. The next fence is answered when the last of them is handled and drops
-/// it.
+/// Shared by all messages received since the last fence (the sender's request to acknowledge everything before it). The next
+/// fence is answered when the workers have handled all those messages and dropped the guard.
 #[derive(Default)]
 struct FenceGuard(Mutex<Option<Responder>>);
 
@@ -101,7 +101,7 @@ impl Inbound {
         let mut is_complete = false;
         let mut arrival = peer.inbound_batch();
         let decoded = decode(message, &mut |record| match record {
-            // Ignore interest changes without the initial interest that they apply to.
+            // Ignore interest updates while the link is not open: the full interest that they modify is missing.
             Record::Message(PeerMessage::Interest(_)) if !is_open => {}
             Record::Message(message) => {
                 if let (Some(resynced), PeerMessage::Interest(interest)) = (&mut *resynced, &message) {

@@ -396,7 +396,7 @@ async fn malformed_message_blocks_the_link_until_it_is_reopened() {
     let call =
         |request: &'static [u8]| stranger.call(1, Service::Live, Bytes::from_static(request), TEST_TIMEOUT);
     let open = || call(b"\x01\x01\x00\x01s");
-    // The node has registered the stranger as a peer, but cannot reach it yet.
+    // The node has registered the test's raw transport as a peer, but has no address for it yet.
     while open().await.is_err() {}
     assert_eq!(open().await.unwrap(), &b"\x01\x03"[..]);
     node.transport.set_peers(peers(2, address));

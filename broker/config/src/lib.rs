@@ -359,7 +359,8 @@ pub fn is_open(auth: &AuthConfig) -> bool {
     auth.token.is_none() && auth.users.is_empty() && auth.users_file.is_none()
 }
 
-/// `--print-config` of earlier versions wrote `enabled: true` with `port: off` to mean the default port. Such files keep that meaning.
+/// Treats an explicit `enabled: true` with `port: off` as the default port, and warns. Files that `--print-config` of earlier
+/// versions wrote use that combination.
 fn keep_enabled_ports(options: &mut Options, report: &mut Report) {
     for (protocol, enabled) in [
         ("mqtt", options.mqtt.enabled),
@@ -380,7 +381,7 @@ fn keep_enabled_ports(options: &mut Options, report: &mut Report) {
 /// Applies `off` after all sources are read, so that a later source can reopen a port with its other settings intact.
 fn close_ports(options: &mut Options, report: &Report) {
     for http in &mut options.http {
-        // A port turns on an API that is off by default.
+        // Setting a port enables an HTTP API that is off by default, unless `enabled` is set explicitly.
         http.enabled |= http.port.is_some() && !report.is_given(&format!("{}.enabled", http.api.section()));
         http.enabled &= !report.is_off(check::http_port_key(http.api));
     }

@@ -75,7 +75,8 @@ fn filters_in(rules: &[String]) -> Vec<(String, Vec<String>)> {
         .collect()
 }
 
-/// Returns `None` for an ordinary rule, and an empty list for a filter without an equivalent.
+/// Translates a permission rule written as a topic filter into subject rules. Returns `None` for an ordinary rule, and an empty
+/// list for a filter without an equivalent.
 fn intended_rules(rule: &str) -> Option<Vec<String>> {
     let Some((subject, queue)) = rule.split_once(' ') else {
         return intended_subjects(rule);

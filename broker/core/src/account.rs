@@ -24,18 +24,18 @@ pub struct Account {
     pub id: AccountId,
     pub name: String,
     pub interest: NodeInterest,
-    /// Records by Kafka topic.
+    /// Record counts by Kafka topic.
     pub topics: Counters,
-    /// Messages by exchange.
+    /// Message counts by AMQP exchange.
     pub exchanges: Counters,
-    /// Repeated deliveries by queue, as `consumed`.
+    /// Redelivery counts by queue, kept in each counter's `consumed` field.
     pub redeliveries: Counters,
     limits: ArcSwap<AccountConfig>,
     connections: AtomicU32,
     subscriptions: AtomicU32,
     /// Number of taps ever added, which provides their IDs.
     next_tap_id: AtomicU64,
-    /// Notified of interest changes.
+    /// The other nodes, which are notified when the account's subscription interest changes.
     peers: Arc<Peers>,
 }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// Bytes that a connection can always buffer without being charged.
 const FREE_BYTES: usize = 64 << 10;
-/// The last quarter of the budget is reserved for connections that hold at most this.
+/// The last quarter of the budget is reserved for connections that have buffered at most this many bytes.
 const MEDIUM_BYTES: usize = 2 << 20;
 /// Time for which a request may stay incomplete while the budget is exhausted.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,7 +30,7 @@ pub struct Budget {
 #[error("request timed out while the node's request memory was exhausted (limits.request_budget)")]
 pub struct Exhausted;
 
-/// Why [`Charge::try_set`] failed.
+/// The reason why [`Charge::try_set`] failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChargeError {
     /// A retry may succeed.
@@ -44,7 +44,8 @@ pub enum ChargeError {
 pub struct Charge {
     budget: Arc<Budget>,
     bytes: usize,
-    /// This is the one charge that is allowed to exceed the budget, and it is not counted in it.
+    /// Whether this is the one charge that may exceed the budget so that its request can complete. Its bytes are not counted as
+    /// used.
     is_overdraft: bool,
     deadline: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,

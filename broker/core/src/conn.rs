@@ -44,8 +44,8 @@ pub trait ConnIo {
     fn unsubscribed(&self, _id: &[u8]) {}
     /// Reports that a request from this connection had no subscribers.
     fn no_responders(&self, subject: &[u8], reply: &[u8]);
-    /// Selects the messages of a run that subscription `id` receives. Called only if [selection](Conn::set_selects) is enabled.
-    /// `own` is true if this connection published the run. The frontend may write its own frames to `out`.
+    /// Selects the messages of a run that subscription `id` receives. Called only if [filtering](Conn::set_filters_runs) is
+    /// enabled. `own` is true if this connection published the run. The frontend may write its own frames to `out`.
     fn select(&self, _run: &Run<'_>, _id: &[u8], _own: bool, _out: &mut Vec<u8>) -> RunSelection {
         RunSelection::All
     }
@@ -232,7 +232,7 @@ impl Conn {
         self.account.set(principal.account().id);
         self.user.replace(principal.user_config().cloned());
         let mut restrictions = self.restrictions.borrow_mut();
-        // A reload does not cancel the responses that a service still owes.
+        // Keep the reply subjects granted by `allow_responses`, so that a reload does not cancel pending responses.
         let before = restrictions
             .take()
             .filter(|before| before.principal.user() == principal.user());
@@ -324,7 +324,8 @@ impl Conn {
         !subject::is_reserved(subject) && self.authorize_publish(subject, 0)
     }
 
-    /// As [`may_publish`](Self::may_publish), and uses up a response. For messages that bypass [`Publisher`](crate::Publisher).
+    /// Like [`may_publish`](Self::may_publish), but also counts the message against `allow_responses`. For messages that bypass
+    /// [`Publisher`](crate::Publisher).
     pub fn admit_publish(&self, subject: &[u8]) -> bool {
         !subject::is_reserved(subject) && self.authorize_publish(subject, 1)
     }

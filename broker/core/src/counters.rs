@@ -9,7 +9,7 @@ use foldhash::HashMap;
 use parking_lot::Mutex;
 
 const MAX_NAMES: usize = 1000;
-/// Collects the counts of names beyond the limit.
+/// The label under which topics and exchanges beyond `MAX_NAMES` are counted.
 const OTHER: &[u8] = b"(other)";
 /// At the limit, a name that has been unused for this long is evicted.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -25,7 +25,7 @@ pub struct Totals {
 
 type ByName<T> = Mutex<HashMap<Box<[u8]>, T>>;
 
-/// Threads count in separate shards. Lock order: `names`, then a shard.
+/// Message counts by topic or exchange name. Threads count in separate shards. Lock order: `names`, then a shard.
 #[derive(Default)]
 pub struct Counters {
     /// Each name's totals at the last snapshot, and when they last changed.

@@ -50,7 +50,7 @@ impl<T> Inbox<T> {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Whether all items sent before `mark` was taken have been received.
+    /// Whether all items have been received that had been sent when [`sent_count`](Inbox::sent_count) returned `mark`.
     pub fn has_reached(&self, mark: usize) -> bool {
         self.received.load(Ordering::Relaxed).wrapping_sub(mark) as isize >= 0
     }

@@ -280,7 +280,7 @@ fn random() -> u64 {
 /// Signals to the sender of injections that a recipient has fallen behind.
 #[derive(Debug, Default)]
 pub struct BackpressureGate {
-    /// Nanoseconds since `START`; 0 if the gate was never closed.
+    /// Time until which the gate is closed, in nanoseconds since `CLOCK_START`; 0 if it was never closed.
     closed_until: AtomicU64,
 }
 

@@ -150,13 +150,13 @@ pub(crate) struct BatchRun {
     queue: Option<Span>,
     /// Already redirected once, because the chosen worker had no member left.
     pub(crate) redirected: bool,
-    /// The run has no other recipient, so the publisher gets "no responders" if it is not delivered here.
+    /// The run has no other recipient, so its publisher gets a "no responders" status if this destination cannot deliver it.
     pub(crate) sole: bool,
     /// The publisher, for "no responders" and backpressure. `None` for the broker's own messages.
     pub(crate) origin: Option<Origin>,
     /// The run came from a peer, and must not be forwarded to another.
     pub(crate) from_peer: bool,
-    /// Taps get the run too.
+    /// Whether the destination also passes the run to its taps (internal subscribers, such as streams).
     pub(crate) tapped: bool,
     /// The subject that recipients see.
     subject: Span,
@@ -324,7 +324,8 @@ impl Batch {
         });
     }
 
-    /// Adds a run that also sends one message of run `at` to a queue group on `destination`.
+    /// Adds a one-message run that sends `entry` of the run at index `at` to a queue group on `destination`, without copying the
+    /// message.
     pub(crate) fn add_queue_run(&mut self, at: usize, entry: u32, queue: &[u8], destination: usize) {
         let queue = self.put(queue);
         let source = &self.runs[at];

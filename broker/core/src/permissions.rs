@@ -198,7 +198,7 @@ fn matches_queue(queue: &[u8], patterns: &[&str]) -> bool {
         .any(|pattern| queue == pattern.as_bytes() || subject::is_subset(queue, pattern.as_bytes()))
 }
 
-/// No rule matches a subject with an empty token.
+/// Whether the subject has an empty token, in which case no rule matches it.
 fn has_empty_token(subject: &[u8]) -> bool {
     subject::tokens(subject).any(<[u8]>::is_empty)
 }
@@ -259,7 +259,8 @@ impl SubjectSet {
         })
     }
 
-    /// Whether these deny rules match a publish. A NUL counts as a match: a reader in C would see a different subject.
+    /// Whether these deny rules match a publish subject. A subject with a NUL byte always matches, because a client written in C
+    /// would truncate it to a different subject.
     fn forbids(&self, subject: &[u8]) -> bool {
         self.matches(subject)
             || subject.contains(&0)

@@ -13,7 +13,7 @@ pub struct Pools {
 }
 
 impl Pools {
-    /// Detection honors the CPU affinity mask and cgroup quotas.
+    /// Returns the configured or detected number of cores. Detection honors the CPU affinity mask and cgroup quotas.
     pub fn cores(&self) -> usize {
         or(self.cores, || {
             std::thread::available_parallelism().map_or(1, usize::from)
@@ -24,8 +24,9 @@ impl Pools {
         or(self.service_threads, || self.cores().max(2))
     }
 
-    /// On two cores a second thread only adds context switches: 16 synchronous publishers are a sixth faster without it.
-    /// A cluster node needs it anyway, so that a busy group does not delay the heartbeats of others.
+    /// Returns the number of threads that run stream groups. A standalone node with at most two cores defaults to one: a second
+    /// only adds context switches, and 16 synchronous publishers are a sixth faster without it. A cluster node defaults to at
+    /// least two, so that a busy group does not delay the heartbeats of others.
     pub fn stream_threads(&self, is_clustered: bool) -> usize {
         or(self.stream_threads, || match self.cores() {
             ..=2 if !is_clustered => 1,
@@ -33,12 +34,13 @@ impl Pools {
         })
     }
 
-    /// Readers mostly wait for the disk, so a small machine has more of them than cores.
+    /// Returns the number of storage reader threads. They mostly wait for the disk, so the default is at least four even with
+    /// fewer cores.
     pub fn reader_threads(&self) -> usize {
         or(self.reader_threads, || self.cores().max(4))
     }
 
-    /// Threads for password hashes, and as many for schemas.
+    /// Returns the size of each of the two CPU-bound pools: password hashing and schema processing.
     pub fn compute_threads(&self) -> usize {
         or(self.compute_threads, || (self.cores() / 2).max(2))
     }

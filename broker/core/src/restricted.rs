@@ -1,5 +1,5 @@
-//! Tells all nodes which members of a queue group have subscribe deny rules, so that a consumer's leader can check them
-//! before it counts a message as delivered.
+//! Advertises to all nodes which members of a queue group have subscribe deny rules, so that a consumer's leader can check those
+//! rules before it counts a message as delivered.
 //!
 //! Each such member has a marker: a subscription to an internal subject, in a queue group named after its user. Markers
 //! propagate like all interest, and nothing is published to them.
@@ -25,7 +25,7 @@ fn marker_subject(group: &[u8], subject: &[u8]) -> Vec<u8> {
 }
 
 impl Worker {
-    /// Adds, replaces or removes the marker, according to the member's current permissions.
+    /// Adds, replaces or removes the marker subscription that advertises a queue group member as having subscribe deny rules.
     pub(crate) fn update_marker(&self, member: &Rc<Subscription>, local: &LocalAccount) {
         let Some(group) = member.queue() else { return };
         let (mut markers, mut interest) = (self.markers.borrow_mut(), local.interest.borrow_mut());

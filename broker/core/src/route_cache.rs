@@ -20,7 +20,7 @@ pub(crate) struct RouteCache {
     /// Prefix routes, bucketed by the first token.
     prefixes: [PrefixBucket; BUCKETS],
     hasher: foldhash::fast::RandomState,
-    /// Total targets in all cached routes.
+    /// Total subscriptions referenced by all cached routes.
     targets: usize,
     /// Number of insertions that found no free slot.
     unplaced: usize,
@@ -36,7 +36,7 @@ struct Slot {
     route: Rc<Route>,
 }
 
-/// Maximum targets in the cache, at 8 bytes each. Beyond that, the cache is cleared.
+/// Maximum subscription references in the cache, at 8 bytes each. Beyond that, the cache is cleared.
 const MAX_TARGETS: usize = 1 << 20;
 /// One in this many non-recurring subjects evicts an entry if its slots are full.
 const EVICT_ONE_IN: usize = 8;

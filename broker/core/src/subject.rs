@@ -92,10 +92,10 @@ pub fn is_inbox(subject: &[u8]) -> bool {
     subject.starts_with(b"_INBOX")
 }
 
-/// Starts a reply subject that carries a correlation ID: one token with the ID follows, and then the real subject.
+/// Prefix of a reply subject that carries a correlation ID: `_CORRELATED.<encoded ID>.<real subject>`.
 pub const CORRELATED: &[u8] = b"_CORRELATED.";
 
-/// Splits a [`CORRELATED`] subject into the encoded ID and the real subject.
+/// Splits a subject that starts with [`CORRELATED_PREFIX`] into the encoded ID and the real subject.
 #[inline]
 pub fn split_correlated(subject: &[u8]) -> Option<(&[u8], &[u8])> {
     let rest = subject.strip_prefix(CORRELATED)?;

@@ -44,7 +44,8 @@ pub trait Tap: Send + Sync + 'static {
         true
     }
 
-    /// Whether the broker itself publishes to the reply subjects. If so, those that the publisher is denied are removed first.
+    /// Whether the tap publishes to the reply subjects of captured messages. If so, reply subjects that the publisher may not
+    /// publish to are cleared before the tap gets the run.
     fn sends_replies(&self) -> bool {
         false
     }

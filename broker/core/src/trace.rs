@@ -85,7 +85,7 @@ pub(crate) struct TracedPublish<'a> {
     pub(crate) worker: &'a Worker,
     pub(crate) publisher: &'a Rc<Conn>,
     pub(crate) local: &'a LocalAccount,
-    /// Has exactly one message.
+    /// The traced message, as a run with exactly one entry.
     pub(crate) run: &'a Run<'a>,
     pub(crate) tracer: &'a Arc<dyn MessageTracer>,
 }

@@ -220,7 +220,8 @@ impl Worker {
             return Err(SubscribeError::AccountLimit);
         }
         let subscription = Subscription::new(Rc::clone(conn), filter, queue, id);
-        // The marker first, so that no node sees the member without it.
+        // Register the deny-rule marker before the subscription, so that no node sees a restricted queue group member without
+        // its marker.
         self.update_marker(&subscription, &local);
         local.interest.borrow_mut().insert(&subscription, &local.account);
         conn.subscriptions.borrow_mut().insert(ById(subscription));

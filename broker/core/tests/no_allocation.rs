@@ -103,7 +103,7 @@ fn allocates_nothing_locally_and_little_per_remote_batch() {
         )
     });
     assert!(small <= 16, "{small} allocations of a batch of 10 messages");
-    // Three vectors double a few times; nothing is allocated per message.
+    // The batch's three vectors double in capacity a few times; nothing is allocated per message.
     assert!(
         large <= small + 24,
         "{large} allocations of a batch of 1,000 messages, {small} of one of 10"

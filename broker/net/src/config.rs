@@ -21,7 +21,7 @@ pub struct TlsConfig {
     pub verify: bool,
     /// Like `verify`, and the certificate also identifies the user (SAN e-mail, SAN DNS, then the subject's distinguished name).
     pub verify_and_map: bool,
-    /// TLS starts with the first byte instead of after INFO.
+    /// Selects whether TLS starts with the first byte or after the NATS INFO greeting.
     pub handshake_first: HandshakeFirst,
     /// Handshake timeout. Default 2,000 ms.
     pub timeout_ms: u64,

@@ -47,7 +47,7 @@ impl LayerError {
     }
 }
 
-/// The layers of one connection.
+/// TLS and WebSocket state of one connection.
 #[derive(Debug, Default)]
 pub struct Layers {
     tls: Option<Box<ServerConnection>>,

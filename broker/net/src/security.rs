@@ -77,7 +77,7 @@ impl Security {
         Arc::new(ArcSwap::from_pointee(self))
     }
 
-    /// The rules of the listener's plaintext port.
+    /// Returns these settings without TLS, for the listener's plaintext port.
     pub(crate) fn without_tls(&self) -> Self {
         Self {
             websocket: self.websocket.clone(),

@@ -51,7 +51,7 @@ fn receive(client: &mut ClientConnection, mut wire: &[u8]) -> Vec<u8> {
     while !wire.is_empty() {
         client.read_tls(&mut wire).unwrap();
         client.process_new_packets().unwrap();
-        // WouldBlock once all has been read.
+        // The read ends with `WouldBlock` once all plaintext has been consumed.
         let _ = client.reader().read_to_end(&mut plain);
     }
     plain

@@ -6,6 +6,8 @@
 
 use std::slice;
 
+/// Extends a CRC-32C `checksum` with `size` bytes at `data`.
+///
 /// # Safety
 /// `data` must be valid for reads of `size` bytes.
 // SAFETY: the symbol replaces RocksDB's function, which has the same signature and results.

@@ -1,6 +1,7 @@
 //! Converts scanned integers (with suffixes), floats and dates to values. The lexer has already checked their syntax.
 
-/// `8k` is 8,000; `8kb`, `8ki` and `8kib` are 8,192; the same with m, g, t, p and e, in any case.
+/// Parses an integer with an optional suffix: `8k` is 8,000; `8kb`, `8ki` and `8kib` are 8,192; likewise with m, g, t, p and e,
+/// in any case.
 pub(crate) fn integer(text: &str) -> Result<i64, String> {
     let digits_end = text
         .find(|c: char| !c.is_ascii_digit() && c != '-')

@@ -8,9 +8,9 @@ pub struct Truncated;
 /// Appends encoded values to a buffer.
 pub trait Writer {
     fn put_u8(&mut self, value: u8);
-    /// Little-endian.
+    /// Appends a little-endian `u32`.
     fn put_u32(&mut self, value: u32);
-    /// Little-endian.
+    /// Appends a little-endian `u64`.
     fn put_u64(&mut self, value: u64);
     /// Unsigned LEB128: seven bits per byte, least significant first.
     fn put_varint(&mut self, value: u64);

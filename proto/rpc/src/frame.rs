@@ -55,7 +55,7 @@ impl From<Vec<u8>> for Body {
     }
 }
 
-/// `mainstem.cluster.v1.Frame`.
+/// The protobuf message `mainstem.cluster.v1.Frame`: one message or call body sent between nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Frame {
     pub call: u64,

@@ -108,7 +108,8 @@ impl Budget {
         self.spend(if is_within { 0 } else { usize::MAX })
     }
 
-    /// Runs one level of a recursion. A failure is also charged for its message.
+    /// Runs one level of a recursion, charging the budget for it and enforcing the depth limit. A failure is also charged for
+    /// the length of its message.
     pub fn descend<T>(&self, step: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
         let depth = self.depth.get();
         self.spend(if depth < MAX_DEPTH { STEP_COST } else { usize::MAX })?;
@@ -121,7 +122,7 @@ impl Budget {
         outcome
     }
 
-    /// Returns the first success, or else the failure with the longest path.
+    /// Returns the first successful attempt, or else the failure that got deepest (has the longest path).
     pub fn any<T>(&self, attempts: impl Iterator<Item = Outcome<T>>, reason: &str) -> Outcome<T> {
         let mut deepest: Option<Mismatch> = None;
         for attempt in attempts {

@@ -68,8 +68,8 @@ pub fn in_line(text: &str, number: usize) -> Option<String> {
     found.next()
 }
 
-/// Like [`in_line`], for the nearest line at or before `line` that has a lookalike: a parser often reports an error after its
-/// cause.
+/// Like [`describe_in_line`], for the nearest line at or before `line` that has a lookalike: a parser often reports an error
+/// after its cause.
 pub fn at_or_before_line(text: &str, line: usize) -> Option<String> {
     (1..=line).rev().find_map(|line| in_line(text, line))
 }

@@ -10,11 +10,11 @@ const SECONDS_PER_DAY: i64 = 86_400;
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 /// The Gregorian calendar repeats every 400 years.
 const DAYS_PER_400_YEARS: i64 = 146_097;
-/// A civil time, because jiff's `Timestamp` ends before the last day of the year 9999.
+/// The Unix epoch as a zoneless `DateTime`, because jiff's `Timestamp` ends before the last day of the year 9999.
 const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
 
-/// A time in RFC 3339 with as many digits of the second as needed: `2026-11-21T08:05:54.4936Z`. Times before
-/// 1970 do not occur and are shown as 1970.
+/// Formats a time in RFC 3339 with as many fractional digits as needed: `2026-11-21T08:05:54.4936Z`. Times before 1970 are
+/// clamped to 1970.
 pub fn timestamp(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     format!("{}Z", EPOCH.saturating_add(since))

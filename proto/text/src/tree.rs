@@ -64,8 +64,8 @@ impl Node {
         matches!(self.origin, Origin::File { .. })
     }
 
-    /// Describes a lookalike quote or space at either end of an unquoted value from a file. In quoted values such characters are
-    /// taken as intended.
+    /// Describes a character that resembles an ASCII quote or space, such as a curly quote, at either end of an unquoted value
+    /// from a file. In quoted values such characters are taken as intended.
     pub fn lookalike(&self) -> Option<String> {
         match &self.body {
             Body::Scalar { text, plain: true } if self.is_in_file() => lookalike::at_either_end(text),

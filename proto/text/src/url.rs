@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 pub struct ServerUrl {
     pub address: String,
     pub user: Option<String>,
-    /// A token if there is no user.
+    /// The password, or an authentication token if there is no user.
     pub password: Option<String>,
 }
 
@@ -44,7 +44,8 @@ fn percent_decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// Percent-decodes a stored name or reference. `%+A` means `%0A`, as it did when earlier releases stored it.
+/// Percent-decodes a stored name or reference. A `+` in place of the first hex digit counts as `0` (`%+A` is `%0A`), for
+/// compatibility with data stored by earlier releases.
 pub fn percent_decode_stored(text: &str) -> String {
     let mut bytes = Cow::from(text.as_bytes());
     for (at, _) in text.match_indices('%') {

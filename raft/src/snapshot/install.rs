@@ -31,7 +31,7 @@ impl Progress {
         wait_blocking(|done| log.set_note(group, Note::Installing, note.into(), done))
     }
 
-    /// `None` for the one-byte note of formats 1 and 2.
+    /// Decodes the stored note. Returns `None` for the one-byte note of format versions 1 and 2, which records no progress.
     fn decode(mut note: Bytes) -> Option<Progress> {
         Some(Progress {
             chunk: note.try_get_u64_le().ok()?,
@@ -168,7 +168,7 @@ pub fn recover(
     {
         tracing::warn!(group = group.0, "retrying interrupted snapshot installation");
         if Progress::decode(note).is_none() {
-            // Formats 1 and 2 stage no end marker.
+            // Format versions 1 and 2 stage no empty chunk to mark the end, so add one.
             let mut end = 1;
             while state.get(&staging_key(group, end))?.is_some() {
                 end += 1;

@@ -59,7 +59,7 @@ pub enum Service {
     Snapshot = 3,
     /// Live messages for subscribers.
     Live = 4,
-    /// Requests of the streams service.
+    /// Requests between nodes from the streams layer (JetStream), as opposed to Raft's own.
     Ask = 5,
 }
 
@@ -92,6 +92,7 @@ pub trait Handler: Send + Sync + 'static {
     /// Called when this node's outgoing stream to the peer is connected.
     fn on_connected(&self, _peer: NodeId) {}
 
-    /// Called when that stream is closed. Requests without a response may or may not have been delivered.
+    /// Called when this node's outgoing stream to the peer is closed. Requests without a response may or may not have been
+    /// delivered.
     fn on_disconnected(&self, _peer: NodeId) {}
 }

@@ -22,7 +22,7 @@ pub struct Outbox {
     /// Number of the next frame.
     next: u64,
     greeting: Option<Greeting>,
-    /// Send a message even if no frames are queued, to show the peer that its data is arriving.
+    /// An empty batch must be sent even if no frames are queued, to show the peer that its data is arriving.
     is_report_due: bool,
     is_closed: bool,
     waker: Option<Waker>,

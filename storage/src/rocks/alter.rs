@@ -16,7 +16,7 @@ use crate::log::{GroupId, Note, StorageError};
 use crate::segment_index::{COLD, Run, Runs};
 
 /// Removes the entries from `from` on: by deleting frames in the active segment, and by rewriting the index rows of closed ones.
-/// Returns the remaining runs, to be applied once the batch is durable.
+/// Returns the remaining runs (index ranges per segment), to be applied once the batch is durable.
 pub fn truncate(
     shared: &Shared,
     active: u64,

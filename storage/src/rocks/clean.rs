@@ -47,7 +47,7 @@ pub struct RunUsage {
     pub live: u64,
     /// The run is pinned, so it is kept entirely, regardless of liveness.
     pub is_pinned: bool,
-    /// The group's newest pin number before liveness was checked.
+    /// The group's newest pin number before liveness was checked. A newer pin at relocation time cancels the relocation.
     pub pin: u64,
 }
 

@@ -68,7 +68,7 @@ pub struct LogDb {
     synced: WriteOptions,
     unlogged: WriteOptions,
     wants_compression: AtomicBool,
-    /// The current setting of the hot and the cold database.
+    /// Whether compression is currently enabled in the hot and in the cold database, in that order.
     compresses: [AtomicBool; 2],
 }
 
@@ -186,7 +186,8 @@ impl LogDb {
         self.wants_compression.store(is_enabled, Ordering::Relaxed);
     }
 
-    /// Called before each flush, so a failure is retried.
+    /// Applies the requested compression setting to the hot or the cold database. Called before each flush, so a failure is
+    /// retried.
     fn apply_compression(&self, is_cold: bool) {
         let (wanted, current) = (
             self.wants_compression.load(Ordering::Relaxed),

@@ -27,7 +27,8 @@ pub struct ManifestMark {
 }
 
 impl ManifestMark {
-    /// Syncs the manifest and returns its current mark. Returns `None` if it has not grown or cannot be read right now.
+    /// Syncs the manifest in `dir` and returns its current mark. Returns `None` if it has not grown beyond this mark, or cannot
+    /// be read right now.
     pub fn advanced(self, dir: &Path) -> Option<ManifestMark> {
         let (path, number) = current(dir)?;
         let mut file = File::open(path).ok()?;

@@ -49,7 +49,7 @@ pub enum Op {
     Sync {
         done: Completion,
     },
-    /// Records runs that the cleaner has copied or found dead.
+    /// Updates the segment index for the runs that the cleaner has copied or found dead.
     Move {
         moved: Vec<Relocation>,
         done: Completion,
@@ -59,7 +59,7 @@ pub enum Op {
 /// A run that the cleaner has copied or dropped.
 pub struct Relocation {
     pub group: Arc<Group>,
-    /// The group's newest pin number when liveness was checked.
+    /// The group's newest pin number when liveness was checked. The relocation is skipped if a newer pin was taken since.
     pub pin: u64,
     pub from: Run,
     /// `None` if the run was entirely dead.

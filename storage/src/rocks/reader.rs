@@ -18,14 +18,15 @@ use crate::segment_index::Run;
 /// Bytes of frames fetched by a random read, including the requested frame.
 const READ_AHEAD_BYTES: usize = 16 << 10;
 
-/// Read-ahead for sequential readers. It is limited to the cache size divided by the next constant.
+/// Bytes of frames fetched by a sequential read. The amount is also limited to the cache size divided by
+/// `READ_AHEAD_CACHE_DIVISOR`.
 const SEQUENTIAL_READ_AHEAD_BYTES: usize = 256 << 10;
 const READ_AHEAD_CACHE_DIVISOR: usize = 64;
 
 /// Maximum lookups of an entry that the cleaner keeps moving during the read.
 const MAX_ATTEMPTS: u32 = 8;
 
-/// A group, one of its runs, and the group's truncation generation.
+/// A group, one of its runs (an index range in one segment), and the group's truncation generation.
 type RunRef<'a> = (&'a Group, Run, u64);
 
 /// Reads entries through the frame cache.

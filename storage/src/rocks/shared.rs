@@ -47,7 +47,8 @@ pub struct Shared {
     pub pace: AtomicCell<FlushPace>,
     dir: DataDir,
     watermark: Watermark,
-    /// While loss is being accepted, the watermark keeps these marks, so that an interrupted repair finds the same loss again.
+    /// While a repair (`accept_loss`) is in progress, the watermark keeps these per-group durable indexes, so that an
+    /// interrupted repair finds the same loss again.
     pub frozen_marks: ArcSwapOption<Marks>,
     is_watermark_dirty: AtomicBool,
     /// The maintenance thread, which writes the watermark.
@@ -194,7 +195,7 @@ pub fn wait_for_space(shared: &Shared, stop: &AtomicBool) {
 
 /// Writes the watermark and checks free space periodically, until `stop` is set.
 pub fn run_maintenance(shared: &Shared, stop: &AtomicBool) {
-    // Only this thread sets it.
+    // Only this thread sets the handle, so this cannot fail.
     let _ = shared.maintenance_thread.set(thread::current());
     let clock = &shared.options.env.clock;
     let since = |at: u64| Duration::from_nanos(clock.now_ns().saturating_sub(at));

@@ -24,7 +24,7 @@ pub const ENTRY: u8 = 1;
 pub const TRUNCATE: u8 = 2;
 pub const PURGE: u8 = 3;
 pub const NOTE: u8 = 4;
-/// An entry as stripped by the cleaner.
+/// Record kind of an entry whose dead parts the cleaner has removed.
 pub const STRIPPED: u8 = 5;
 pub const CLEANED: u8 = 6;
 pub const BATCH: u8 = 7;

@@ -124,7 +124,8 @@ impl Liveness for KeepAll {
     }
 }
 
-/// The expected log: its first index, the step that wrote each entry, and the same for the readable entries below `first`.
+/// The expected log: its first index, the test step that wrote each entry from `first` on (`writers`), and the step that wrote
+/// each readable entry below `first` (`below`).
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Model {
     first: u64,
@@ -137,7 +138,7 @@ fn content(writer: u64, index: u64) -> Bytes {
 }
 
 impl std::fmt::Debug for Model {
-    /// Shows each writing step with its first index.
+    /// Prints each sequence of entries from one test step as its first index and that step.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (first, next) = (self.first, self.next());
         let mut from: Vec<(u64, u64)> = (first..).zip(self.writers.iter().copied()).collect();

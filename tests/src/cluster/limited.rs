@@ -1,4 +1,4 @@
-//! Clusters of three nodes on slow links or small disks.
+//! Three-node test clusters with limited resources: bandwidth-limited links or small disks.
 
 use std::sync::Arc;
 

@@ -33,7 +33,8 @@ impl ErrorInjector {
             self.rule_file().display(),
             broker.display()
         );
-        // Another test's fork could inherit a file that this process writes, and running it would then fail with ETXTBSY.
+        // Create the executable with `install`: if this process wrote it, another test's fork could inherit the open descriptor,
+        // and running it would fail with ETXTBSY.
         let source = program.with_extension("sh");
         std::fs::write(&source, script)?;
         let status = std::process::Command::new("install")

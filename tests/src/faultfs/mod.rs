@@ -1,7 +1,7 @@
 //! Simulates power failures: all or part of a killed process's unsynced writes are lost.
 //!
-//! `faultfs/faultfs.c` is preloaded into the process and keeps an undo log. After the process is killed, [`Power::fail`] rolls
-//! back the changes that a real power failure could have lost.
+//! `faultfs/faultfs.c` is preloaded into the process and keeps an undo log. After the process is killed,
+//! [`PowerFailureSimulator::simulate_failure`] rolls back the changes that a real power failure could have lost.
 
 mod errors;
 mod journal;

@@ -17,11 +17,11 @@ const LOG_LINES: usize = 12;
 #[derive(Debug, Default)]
 pub struct Report {
     pub scenarios: usize,
-    /// Scenarios that match when each step is one write.
+    /// Number of scenarios that match when each step is one write.
     pub whole: usize,
-    /// Scenarios that match when each byte is one write.
+    /// Number of scenarios that match when each byte is one write.
     pub bytewise: usize,
-    /// Scenarios that were not replayed byte by byte.
+    /// Number of scenarios whose byte-by-byte replay was skipped because they are marked `varies`.
     pub varying: usize,
     mismatches: Vec<String>,
 }

@@ -140,7 +140,8 @@ impl Client for Amqp {
                 None => self.client.delivery().await?,
             };
             if self.acknowledges {
-                // The next poll reports a broken connection; this message has been received.
+                // Ignore a failed acknowledgement: the message has been received, and the next poll reports the broken
+                // connection.
                 let _ = self.client.ack(delivery.tag, false).await;
             }
             decode(delivery).map(Some)

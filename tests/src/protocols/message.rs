@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-/// Clients read and write each property only in their protocol's native field, or in the documented header.
+/// A message property that is mapped between protocols. Each client reads and writes it only in its protocol's native field, or
+/// in the documented header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Property {
     ContentType,
     CorrelationId,
     ReplyTo,
-    /// In milliseconds.
+    /// Time to live, in milliseconds.
     Expiry,
     MessageId,
     Key,
@@ -21,7 +22,7 @@ pub(super) type HeaderNames = &'static [(Property, &'static str)];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Message {
-    /// Set on received messages.
+    /// The subject that the message arrived on; set only on received messages.
     pub subject: String,
     pub body: String,
     pub properties: BTreeMap<Property, Vec<u8>>,

@@ -42,7 +42,7 @@ pub enum Protocol {
 
 impl Protocol {
     pub const ALL: [Self; 5] = [Self::Nats, Self::Mqtt, Self::Amqp, Self::Stomp, Self::Kafka];
-    /// The protocols that address subjects directly.
+    /// The protocols that can publish and subscribe to subjects directly, without a stream or topic: all but Kafka.
     pub const LIVE: [Self; 4] = [Self::Nats, Self::Mqtt, Self::Amqp, Self::Stomp];
 
     /// Returns the protocol's name in command-line flags and ports files.
@@ -58,7 +58,7 @@ impl std::fmt::Display for Protocol {
     }
 }
 
-/// Every method fails if the broker refuses, disconnects or [times out](is_timeout).
+/// A blocking test client for one protocol. Every method fails if the broker refuses, disconnects or [times out](is_timeout).
 pub trait Client: Send {
     /// Creates the destination that [`store`](Self::store) needs: a stream for NATS, a topic with `mainstem.to` for Kafka.
     fn prepare(&mut self, _namespace: &str) -> Result<()> {
@@ -88,7 +88,8 @@ pub trait Client: Send {
     /// Listens for replies, and returns the value for [`Property::ReplyTo`].
     fn inbox(&mut self) -> Result<String>;
 
-    /// Sends to a native address, such as the [`Property::ReplyTo`] of a request.
+    /// Sends to an address in the protocol's own syntax (not translated from a subject), such as the [`Property::ReplyTo`] of a
+    /// request.
     fn send(&mut self, address: &str, message: &Message) -> Result<()>;
 
     fn receive(&mut self) -> Result<Message> {
@@ -100,14 +101,14 @@ pub trait Client: Send {
 /// A node, and the user to log in as. The password equals the user name.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// In the order of [`Protocol::ALL`].
+    /// Listener address of each protocol, in the order of [`Protocol::ALL`].
     pub addresses: [SocketAddr; 5],
     /// If set, [`connect`](Self::connect) goes through this HTTP gateway, except for Kafka.
     pub gateway: Option<SocketAddr>,
     pub user: String,
     /// Replica count of the streams that clients create.
     pub replicas: usize,
-    /// Limit for each operation.
+    /// Timeout of each client operation.
     pub timeout: Duration,
 }
 
@@ -137,7 +138,8 @@ impl Endpoint {
         Ok(client)
     }
 
-    /// Waits until `peer` knows this node's live subscriptions. They share an ordered link with messages.
+    /// Waits until `peer` knows this node's current subscriptions, by sending it a probe message: subscriptions and messages
+    /// travel over the same ordered link.
     ///
     /// # Errors
     /// No message gets through.
@@ -182,7 +184,7 @@ pub fn retry<T>(limit: Duration, mut operation: impl FnMut() -> Result<T>) -> Re
     }
 }
 
-/// Paces a client or a retry loop.
+/// Sleeps, to pace a client or a retry loop.
 #[expect(clippy::disallowed_methods, reason = "these clients run on plain threads")]
 pub fn pause(time: Duration) {
     std::thread::sleep(time);

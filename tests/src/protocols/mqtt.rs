@@ -103,7 +103,7 @@ impl Client for Mqtt {
         let Some(publish) = none_on_timeout(block_on(wait, self.wire.message()))? else {
             return Ok(None);
         };
-        // The next poll reports a broken connection; this message has been received.
+        // Ignore a failed acknowledgement: the message has been received, and the next poll reports the broken connection.
         let _ = block_on(self.endpoint.timeout, self.wire.acknowledge(&publish));
         let mut message = Message::new(publish.payload_text());
         message.subject = publish.topic.replace('/', ".");

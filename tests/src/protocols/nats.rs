@@ -52,7 +52,7 @@ impl Nats {
         })
     }
 
-    /// Returns the body of the first response.
+    /// Sends a request and returns the body of the first response.
     pub fn request(&mut self, subject: &str, message: &Message) -> Result<String> {
         let sid = unique_name();
         let inbox = format!("_INBOX.{sid}");
@@ -154,7 +154,7 @@ impl Nats {
             };
             match frame? {
                 Frame::Message(message) if message.status().is_none() => return Ok(message),
-                // Other subscriptions continue after one is revoked.
+                // A permissions violation for one subscription is not fatal: the others continue.
                 Frame::Error(error) if !error.contains("Violation for Subscription") => bail!("-ERR {error}"),
                 _ => {}
             }
@@ -216,7 +216,7 @@ impl Client for Nats {
         if let Some(pull) = &mut self.pull {
             pull.remaining = pull.remaining.saturating_sub(1);
             message.redelivered = delivery.deliveries()? > 1;
-            // The next poll reports a broken connection; this message has been received.
+            // Ignore a failed acknowledgement: the message has been received, and the next poll reports the broken connection.
             let _ = block_on(self.endpoint.timeout, self.wire.publish(&delivery.reply, "+ACK"));
         } else if !delivery.reply.is_empty() {
             message.set(Property::ReplyTo, &delivery.reply);

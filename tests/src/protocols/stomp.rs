@@ -46,7 +46,7 @@ impl Stomp {
         })
     }
 
-    /// Subscribes to a native destination.
+    /// Subscribes to a STOMP destination as given, without translating it from a subject.
     pub fn listen(&mut self, destination: &str) -> Result<()> {
         self.client.subscribe(&unique_name(), destination, "auto", &[])
     }
@@ -87,7 +87,7 @@ impl Client for Stomp {
         self.client.set_timeout(self.timeout)?;
         let Some(frame) = frame else { return Ok(None) };
         if !frame.header("ack").is_empty() {
-            // The next poll reports a broken connection; this message has been received.
+            // Ignore a failed acknowledgement: the message has been received, and the next poll reports the broken connection.
             let _ = self.client.send("ACK", &[("id", frame.header("ack"))], "");
         }
         let mut message = Message::new(&frame.body);

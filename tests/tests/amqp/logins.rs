@@ -34,7 +34,7 @@ async fn password_login_works_only_over_tls() -> Result<()> {
         .connect_tls(TcpStream::connect(addr).await?, None)
         .await?;
     let mut client = Client::login(stream, Login::Plain("alice", "secret")).await?;
-    // Larger than one TLS record.
+    // The body is larger than one TLS record, so it must be split and reassembled.
     let long = "long ".repeat(20_000);
     client.declare("q").await?;
     client.confirm().await?;

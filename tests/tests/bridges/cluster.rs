@@ -100,7 +100,7 @@ async fn another_node_takes_a_bridge_over() -> Result<()> {
     await_owner(&nodes, Some(owner)).await?;
     publish_last(nodes[other].address()?).await?;
     assert_eq!(there.take_until("end").await?, payloads);
-    // The inbound direction works too, because all nodes share one session at the peer.
+    // The inbound direction works too, because all nodes share one session at the remote broker.
     let mut here = Login::v5("s").connect(nodes[other].address()?).await?;
     here.subscribe("a", 2).await?;
     let mut publisher = Login::v5("p").connect(mosquitto.address()).await?;

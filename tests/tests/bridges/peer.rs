@@ -80,7 +80,7 @@ fn program() -> Result<PathBuf> {
         .context("no mosquitto: run `make clients`, or install it")
 }
 
-/// Renders the YAML for a bridge named `b`, with extra settings `keys` and the topic list `topics`.
+/// Renders the YAML for a bridge named `b`, with extra YAML `settings` and the topic list `topics`.
 pub fn bridge(address: SocketAddr, keys: &str, topics: &str) -> String {
     format!("bridges:\n  - {{name: b, address: \"{address}\", {keys} topics: [{topics}]}}\n")
 }

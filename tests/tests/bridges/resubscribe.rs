@@ -20,7 +20,8 @@ const PUBCOMP: u8 = 7;
 const SUBSCRIBE: u8 = 8;
 const UNSUBSCRIBE: u8 = 10;
 const PINGREQ: u8 = 12;
-/// Pseudo packet type for the snapshot connection's SUBSCRIBE, which is recognized by its QoS 0.
+/// Pseudo packet type for the SUBSCRIBE on the bridge's second connection, which fetches the peer's retained messages (the
+/// snapshot). That SUBSCRIBE is recognized by its QoS 0.
 const SNAPSHOT_SUBSCRIBE: u8 = 0;
 const V3: &str = "version: 3.1.1,";
 const TOPICS: &str = "{filter: \"in/#\", direction: in, qos: 2}";

@@ -18,7 +18,8 @@ const WRITERS: [(&str, usize); 4] = [("out", 0), ("in", 1), ("both/here", 0), ("
 struct Model {
     pair: Pair,
     values: BTreeMap<String, String>,
-    /// Whether the bridge keeps a session at the peer. Its filter list takes one more row in `$MQTT_bridges`.
+    /// Whether the bridge keeps a session at the peer. If so, the internal `$MQTT_bridges` stream holds one extra message with
+    /// its filter list.
     has_session: bool,
 }
 
@@ -65,8 +66,9 @@ impl Model {
         }
     }
 
-    /// Waits until the bridge has persisted all earlier changes. Creates and deletes a marker topic three times: a deleted
-    /// topic's row disappears only at a checkpoint, and a repair needs three checkpoints.
+    /// Waits until the bridge has persisted all earlier changes, by creating and deleting a marker topic three times. A deleted
+    /// topic's entry leaves `$MQTT_bridges` only when the bridge checkpoints its state, and repairing a value takes three
+    /// checkpoints.
     async fn checkpoint(&mut self) -> Result<()> {
         let mut api = Api::open(&self.pair.broker.server).await?;
         for payload in ["marker", ""].repeat(3) {
@@ -240,7 +242,8 @@ async fn resend_retained_restores_what_a_peer_lost_in_a_crash() -> Result<()> {
         if restarts {
             model.pair.broker.crash()?;
         }
-        // Changes that the peer queued still apply, as do all changes to values that remote clients wrote.
+        // Changes that remote clients make during the outage must still apply locally: those that the peer queued, and any
+        // change to a value that a remote client wrote.
         model.set(1, "both/command", "", 1).await?;
         model.set(1, "both/there/a", "changed", 0).await?;
         model.pair.proxy.restore();

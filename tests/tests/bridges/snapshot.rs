@@ -234,7 +234,8 @@ async fn a_large_silent_filter_is_renewed_only_if_the_session_may_lack_it() -> R
     .enumerate()
     {
         assert_forwarded(there, "in/probe", broker.address()?).await?;
-        // Flush the probe with other traffic. Its redelivery would show the bridge that the large filter is still subscribed.
+        // Push the probe message out of the in-flight window with other traffic: its redelivery would show the bridge that the
+        // large filter is still subscribed.
         for _ in 0..3 {
             assert_forwarded(there, "busy", broker.address()?).await?;
         }

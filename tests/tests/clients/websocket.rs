@@ -202,7 +202,7 @@ struct Deflating {
     inbox: Inbox,
 }
 
-/// FIN, RSV1 (compressed) and the opcode of a binary message (RFC 7692, 6).
+/// First byte of a compressed binary frame: FIN, RSV1 (compressed) and the binary opcode (RFC 7692, 6).
 const COMPRESSED: u8 = 0xc2;
 const BINARY: u8 = 0x82;
 const MASKED: u8 = 0x80;

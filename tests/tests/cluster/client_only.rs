@@ -103,7 +103,7 @@ async fn client_only_node_fails_over_to_another_peer() -> Result<()> {
     .await
 }
 
-/// The response must be a JetStream error: a bare 503 status would mean that JetStream is not enabled at all.
+/// Without a quorum, the response must be a JetStream error: a bare 503 status would mean that JetStream is not enabled at all.
 #[tokio::test]
 async fn client_only_node_relays_the_no_quorum_error() -> Result<()> {
     Cluster::run(3, async |cluster| {
@@ -142,7 +142,7 @@ async fn client_only_node_relays_the_no_quorum_error() -> Result<()> {
     .await
 }
 
-/// Recorded from nats-server 2.14.5.
+/// The expected monitoring output was recorded from nats-server 2.14.5.
 #[test]
 fn monitoring_reports_jetstream_disabled() -> Result<()> {
     let server = watch::start("")?;

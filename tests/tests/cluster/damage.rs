@@ -137,7 +137,8 @@ async fn rolled_back_data_dir_loses_no_data() -> Result<()> {
     .await
 }
 
-/// The restored copy dates from the node's latest run, so no later start reveals the rollback.
+/// Restores a copy of the data directory taken during the node's latest run, so the rollback cannot be detected from a later
+/// start of that node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_dir_rolled_back_within_one_run_loses_no_data() -> Result<()> {
     const ROUNDS: usize = 5;
@@ -281,7 +282,7 @@ async fn disk_read_errors_lose_no_data() -> Result<()> {
             "the consumer has had all, and the folder is set aside",
             async || {
                 if !is_disk_healthy && cluster.node(leader).log().contains("quarantined as") {
-                    // The new data directory would occupy other sectors.
+                    // Stop injecting read errors: on a real disk, the new data directory would occupy other sectors.
                     errors.clear()?;
                     is_disk_healthy = true;
                 }
@@ -330,7 +331,7 @@ async fn corruption_on_a_running_node_loses_no_data() -> Result<()> {
         let stream = context(cluster, 2).await?.get_stream("s").await?;
         until("the node has read what is damaged", async || {
             for sequence in 1..=MESSAGE_COUNT {
-                // The node may already have stopped.
+                // Errors are ignored: the node may already have stopped after detecting the corruption.
                 drop(stream.direct_get(sequence).await);
             }
             let log = cluster.node(2).log();

@@ -9,7 +9,7 @@ use mainstem_tests::operator::until;
 use mainstem_tests::random::Random;
 use mainstem_tests::watch;
 
-/// Bytes per second.
+/// Bandwidth of a slow link, in bytes per second.
 const RATE: u64 = 1_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

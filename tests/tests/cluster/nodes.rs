@@ -87,7 +87,8 @@ async fn blocked_drain_reports_the_reason() -> Result<()> {
     run(4, async |cluster| {
         let metadata_leader = status(cluster, 0)?["leader"].clone();
         let mut number = 0;
-        // Streams are assigned round-robin to the three-node groups once several exist.
+        // Streams are assigned round-robin to the three-node groups, so keep creating streams until one leaves out a node (the
+        // spare) that is not the metadata leader.
         let (spare, leaving) = until(
             "one is on all nodes but one that does not lead the names",
             async || {

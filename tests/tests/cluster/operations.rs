@@ -318,7 +318,7 @@ async fn node_without_quorum_is_unhealthy() -> Result<()> {
 async fn cluster_status_shows_group_leaders() -> Result<()> {
     let mut cluster = start().await?;
     cluster.kill(2)?;
-    // Leadership can change between the two requests, and the status omits responses that come late.
+    // Retry, because leadership can change between the two requests, and `cluster status` omits nodes that respond late.
     until("the status shows the surviving leader", async || {
         let survivor = leader(&cluster, Some("n2")).await?;
         check_status_without_n2(&cluster_status(&cluster)?, &survivor).map(Some)

@@ -52,7 +52,7 @@ async fn last_node_recovers_as_the_only_voter() -> Result<()> {
         cluster.kill(0)?;
         cluster.kill(1)?;
 
-        // The recovery applies to one start only. New nodes can then join and replicate all data.
+        // The forced membership applies only to the first start after `recover`. New nodes can then join and replicate all data.
         cluster.kill(2)?;
         cluster.start_again(2)?;
         cluster.add()?;

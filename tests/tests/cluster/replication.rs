@@ -1,4 +1,4 @@
-//! Under-replication is reported until a node joins.
+//! Tests that a stream with fewer replicas than requested is reported as under-replicated until a node joins.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;

@@ -140,7 +140,7 @@ fn probes_are_answered_by_their_own_threads() -> Result<()> {
     let before = wakeups()?;
     for path in ["/livez", "/readyz", "/healthz"].repeat(20) {
         for client in &mut clients {
-            // ApiVersions
+            // Kafka API key 18 is ApiVersions.
             client.send(18, 0, &[])?;
         }
         mainstem_tests::protocols::retry(mainstem_tests::server::WAIT_TIMEOUT, || {

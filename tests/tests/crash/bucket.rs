@@ -14,7 +14,7 @@ use crate::stream::acked_sequence;
 
 const STREAM: &str = "KV_crash";
 const KEYS: u64 = 5;
-/// Error code for `wrong last sequence`: another client updated the key first.
+/// JetStream error code of a failed compare-and-set: another client updated the key first.
 const CONFLICT: u64 = 10071;
 const NO_MESSAGE_FOUND: u64 = 10037;
 

@@ -105,7 +105,7 @@ impl Consumer {
 
     /// Consumes and acks the remaining messages, and checks that every message was delivered.
     pub async fn drain(&mut self, api: &mut Api, last: u64) -> Result<()> {
-        // The bound allows for partial batches.
+        // Allow 1000 fetches plus one per 100 messages, because a fetch may return less than a full batch.
         for _ in 0..1000 + last / 100 {
             let info = api.consumer_info(STREAM, NAME).await?;
             let left = |field: &str| info[field].as_u64().unwrap_or(0);

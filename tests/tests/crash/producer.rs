@@ -14,7 +14,7 @@ pub const STREAM: &str = "log";
 /// Maximum unacknowledged publishes per producer.
 const WINDOW: usize = 32;
 
-/// Publishes `<id> <n> <filler>`, with `n` counting from 1.
+/// A client that publishes payloads of the form `<id> <n> <filler>`, with the message number `n` counting from 1.
 pub struct Producer {
     id: usize,
     /// Whether to resend, with the same message ID, the publishes left unacknowledged by a crash.

@@ -89,7 +89,7 @@ impl WeakDurability {
         });
         let info = api.call(&format!("STREAM.INFO.{MEMORY}"), &json!(null)).await?;
         let is_missing = info["error"]["err_code"] == NO_STREAM;
-        // Without a crash since the last check, the stream that it recreated is still empty.
+        // The memory stream may exist but be empty if the previous check recreated it and there was no crash since.
         let is_new = info["state"]["last_seq"] == 0;
         self.findings.check(is_missing || is_new, Violation::Twice, || {
             format!("the memory stream is still there: {info}")

@@ -123,7 +123,7 @@ impl Brokers {
         Ok(())
     }
 
-    /// Returns an error that lists all failed cells, if any, and prints the tail of each node's log.
+    /// Prints the tail of each node's log and returns an error listing the failures, if any cell (test matrix case) failed.
     pub fn report(&self, cells: Vec<(String, Result<()>)>) -> Result<()> {
         let failures: Vec<_> = cells
             .iter()
@@ -148,7 +148,7 @@ impl Brokers {
     }
 }
 
-/// Runs each cell on its own thread.
+/// Runs `run` on each cell (one case of a test matrix) in its own thread, and returns the results in order.
 pub fn in_parallel<T: Sync>(cells: &[T], run: impl Fn(&T) -> Result<()> + Sync) -> Vec<Result<()>> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = cells.iter().map(|cell| scope.spawn(|| run(cell))).collect();

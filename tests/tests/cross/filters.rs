@@ -31,7 +31,7 @@ fn a_large_filter_set_selects_the_same_messages_as_a_small_one() -> Result<()> {
 fn a_share_keeps_its_parent_topic_only_for_a_permitted_member() -> Result<()> {
     let mut app = user("app");
     app["permissions"] = json!({"subscribe": {"allow": ["a.>", "b.>"]}});
-    // A short grace period makes sweeps frequent.
+    // A short grace period makes the broker check often for stored MQTT messages that it can delete.
     let config = json!({"auth": {"users": [user(ADMIN), app]}, "mqtt": {"return_grace": "3s"}});
     let brokers = Brokers::start(1, &config)?;
     let admin = brokers.endpoint(0, ADMIN);

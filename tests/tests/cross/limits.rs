@@ -64,7 +64,7 @@ fn max_payload(protocol: Protocol, user: &Endpoint) -> Result<()> {
 }
 
 fn max_connections(protocol: Protocol, user: &Endpoint) -> Result<()> {
-    // The broker notices a closed connection later than its client.
+    // Retry, because the broker may still count a connection that the client has already closed.
     let connect = || retry(user.timeout, || user.connect(protocol));
     let (_first, second) = (connect()?, connect()?);
     Protocol::ALL
@@ -74,7 +74,7 @@ fn max_connections(protocol: Protocol, user: &Endpoint) -> Result<()> {
     connect().map(drop)
 }
 
-/// Stores a message for a durable reader, and reads it.
+/// Stores a message for a durable subscriber and reads it back. For Kafka, only creates a topic and produces to it.
 fn store(protocol: Protocol, user: &Endpoint) -> Result<()> {
     if protocol == Protocol::Kafka {
         let mut client = Kafka::connect(user)?;

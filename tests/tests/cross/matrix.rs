@@ -78,7 +78,7 @@ impl Cell {
         cells.collect()
     }
 
-    /// Returns the writer and the reader.
+    /// Connects the writer and the reader, subscribes the reader without durable state, and returns them in that order.
     fn connect_live(&self) -> Result<(Box<dyn Client>, Box<dyn Client>)> {
         let mut writer = self.writer_node.connect(self.writer)?;
         if self.writer == Protocol::Kafka {
@@ -231,7 +231,8 @@ fn round_trip(
         if (cell.writer, cell.reader) == (Protocol::Nats, Protocol::Amqp)
             && cell.reader_node.gateway.is_some()
         {
-            // Between two polls the queue has no consumer, so "no responders" may come first.
+            // The HTTP reader has no consumer on its queue between two polls, so the requester may first get "no responders".
+            // Discard that.
             requester.poll(std::time::Duration::from_secs(2))?;
         }
         let received = cell.expect(responder, id)?;

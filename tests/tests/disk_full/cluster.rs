@@ -18,7 +18,7 @@ async fn create(cluster: &Cluster, max_msgs: i64) -> Result<(Api, [usize; 2])> {
     Ok((Api::open(cluster.node(leader)).await?, followers))
 }
 
-/// Waits until every node has the message, and no disk is full.
+/// Waits until every replica has the message `last`, and no node reports a full disk.
 async fn await_recovery(cluster: &Cluster, last: Stored) -> Result<()> {
     for node in cluster.await_replicas("s").await? {
         last.await_at(cluster.node(node).nats_address()?).await?;

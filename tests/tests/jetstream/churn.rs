@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 const MILLISECOND: u64 = 1_000_000;
 
-/// Number of durable consumers. Each has its own subjects and `CLIENTS` clients.
+/// Number of durable consumers, each with its own subjects and its own pulling clients.
 const CONSUMERS: u64 = 3;
 const CLIENTS: u64 = 6;
 const MESSAGES: u64 = 2000;
@@ -132,7 +132,7 @@ impl Churn {
         let mut number = 0;
         while !self.is_finished() {
             number += 1;
-            // Reuse consumer names.
+            // Pick from two names, so that consumers are recreated under the name of a deleted one.
             let name = format!("e{churner}{}", random.within(0..2));
             let config = json!({"ack_policy": "explicit", "filter_subject": "s.nobody"});
             let create = format!("CONSUMER.CREATE.s.{name}");

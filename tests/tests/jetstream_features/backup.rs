@@ -71,7 +71,8 @@ async fn fill(api: &mut Api) -> Result<()> {
     Ok(())
 }
 
-/// Starts a snapshot of `s` with a window of one chunk, and returns the subscription for it.
+/// Starts a snapshot of stream `s` with at most one unacknowledged chunk, and returns the ID of the subscription that receives
+/// the chunks.
 async fn snapshot(api: &mut Api, no_consumers: bool) -> Result<String> {
     let sid = api.subscribe("_INBOX.chunks").await?;
     let request = json!({"deliver_subject": "_INBOX.chunks", "chunk_size": 16384, "window_size": 1, "no_consumers": no_consumers});

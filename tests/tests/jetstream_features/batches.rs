@@ -37,7 +37,8 @@ async fn commit(api: &mut Api, subject: &str, id: &str, count: u64) -> Result<Va
     api.put(subject, &headers, "").await
 }
 
-/// Sends a fast batch that fails on gaps, and returns its PubAck.
+/// Sends a fast-ingest batch of `count` messages, in the mode where a sequence gap fails the batch, and returns its final
+/// PubAck.
 async fn ingest(
     api: &mut Api,
     subject: &str,

@@ -232,8 +232,9 @@ async fn sources_neither_repeat_nor_skip_messages() -> Result<()> {
     Ok(())
 }
 
-/// nats-server acknowledges sourced messages only periodically, so its holding consumer can lag behind the copy. This broker
-/// acknowledges immediately, so the test imports the lagging state directly.
+/// A holding consumer keeps a work queue's messages until a source has copied them. nats-server acknowledges sourced messages
+/// only periodically, so that consumer can lag behind the copy. This broker acknowledges immediately, so the test imports the
+/// lagging state directly.
 #[tokio::test]
 async fn an_imported_holding_consumer_releases_only_copied_messages() -> Result<()> {
     let target = jetstream::start("")?;
@@ -282,7 +283,7 @@ async fn a_schedule_continues_at_its_next_deadline() -> Result<()> {
     let new = &mut Api::open(&target).await?;
     old.stream("s", json!({"allow_msg_schedules": true})).await?;
     let schedule = |pattern, target| [("Nats-Schedule", pattern), ("Nats-Schedule-Target", target)];
-    // Due in three seconds, and then tomorrow.
+    // This daily cron schedule is due in three seconds, and then not until tomorrow.
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let daily = format!(
         "{} {} {} * * *",
@@ -360,7 +361,7 @@ async fn a_stream_of_advisories_and_its_mirror_are_completed() -> Result<()> {
 
 #[tokio::test]
 async fn ten_million_deleted_sequences_do_not_stop_a_later_run() -> Result<()> {
-    // Only an import makes such a gap quickly.
+    // The origin is this broker, because only its import API can create such a sequence gap quickly.
     let origin = jetstream::start("")?;
     let target = jetstream::start("")?;
     let old = &mut Api::open(&origin).await?;

@@ -96,7 +96,8 @@ async fn two_streams_with_full_backlogs_drain_into_each_other() -> Result<()> {
             json!({"subjects": [format!("{name}.to.>"), format!("{name}.copy")], "republish": republish}),
         )
         .await?;
-        // Large enough to be forwarded on its own, but small enough that the backlog stays full once it is removed.
+        // This message is large enough to be republished in a batch of its own, but small enough that the backlog stays full
+        // once it is removed.
         api.stored(&format!("{name}.to.blocked"), &"x".repeat(530_000))
             .await?;
     }
@@ -124,7 +125,8 @@ async fn a_cycle_through_two_streams_ends() -> Result<()> {
     await_messages(&mut api, "b", 8).await
 }
 
-/// Each destination republishes the copies it receives, so each stream's full outbox waits for space in the other's.
+/// Each stream republishes the copies that it receives, so each one's full outbox (its backlog of messages to republish) waits
+/// for space in the other's.
 #[tokio::test]
 async fn a_cycle_of_full_outboxes_drains_without_loss() -> Result<()> {
     let server = start("")?;

@@ -9,7 +9,7 @@ use mainstem_tests::operator;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-/// A request that reaches a failing leader may never be answered.
+/// Timeout of one attempt, needed because a request that reaches a failing leader may never be answered.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Retries an idempotent operation until it succeeds or the overall timeout expires.

@@ -22,7 +22,7 @@ const CAP_BYTES: u64 = 1 << 30;
 const MESSAGE_TOO_LARGE: i16 = 10;
 const POLICY_VIOLATION: [u8; 2] = [0, 44];
 
-/// Starts a broker with topic `t` and a memory limit of `CAP_BYTES`. Exceeding the limit aborts the process.
+/// Starts a broker with topic `t` and a memory limit of `MEMORY_LIMIT_BYTES`. Exceeding the limit aborts the process.
 fn start_capped(yaml: &str) -> Result<Server> {
     // By default jemalloc keeps freed address space mapped, which the cap would count.
     let server = launch(&format!("limits: {{workers: 2}}\n{yaml}"))?
@@ -115,7 +115,7 @@ fn send_partial_message(server: &Server, protocol: Protocol) -> Result<TcpStream
     stream.read_exact(&mut [0][..hello.len().min(1)])?;
     stream.write_all(&start)?;
     stream.set_write_timeout(Some(Duration::from_secs(1)))?;
-    // Backpressure ends this early.
+    // Ignore the error: a write times out once the broker stops reading.
     let _ = (0..56 * 16).try_for_each(|_| stream.write_all(&piece));
     Ok(stream)
 }
@@ -163,7 +163,7 @@ fn long_lists_are_rejected_or_answered_once() -> Result<()> {
             .and_then(|()| client.read_response())
     };
     let topic = || list(1, &string("t"));
-    // FindCoordinator, then OffsetCommit with the longest metadata.
+    // Send FindCoordinator (API key 10), then OffsetCommit (8) with the longest allowed metadata.
     call(10, 0, &[string("g")])?;
     let commit = [
         string("g"),
@@ -175,7 +175,7 @@ fn long_lists_are_rejected_or_answered_once() -> Result<()> {
         string(&"m".repeat(4096)),
     ];
     assert!(call(8, 2, &commit)?.ends_with(&[0, 0]));
-    // OffsetFetch, Fetch, Metadata and DescribeGroups.
+    // Builds OffsetFetch, Fetch, Metadata and DescribeGroups requests that list the same item `count` times.
     let requests = |count| {
         [
             (9, 1, vec![string("g"), topic(), list(count, &[0; 4])]),
@@ -201,7 +201,7 @@ fn long_lists_are_rejected_or_answered_once() -> Result<()> {
         ],
     )?;
     assert!(groups.len() < 40 << 20 && groups[groups.len() - 4..].starts_with(&POLICY_VIOLATION));
-    // DescribeConfigs.
+    // DescribeConfigs (API key 32) for the same topic 100,000 times must get a bounded response.
     assert!(call(32, 1, &[list(100_000, b"\x02\0\x01t\xff\xff\xff\xff"), vec![1]])?.len() < 64 << 20);
     for (key, version, request) in requests(200_000) {
         let mut client = Client::open(&server)?;
@@ -288,10 +288,10 @@ fn account_limits_apply_to_records_and_topics() -> Result<()> {
         anyhow::Ok(client.read_response()?[11..13].to_vec())
     };
     assert_eq!(create(&mut client, 5, "-1")?, POLICY_VIOLATION);
-    // Only partition 0 fits.
+    // At 6 MB per partition, only the first of three fits the account's 10 MiB storage limit.
     assert_eq!(create(&mut client, 3, "6000000")?, POLICY_VIOLATION);
     assert_eq!(create(&mut client, 1, "-1")?, [0, 0]);
-    // CreatePartitions.
+    // CreatePartitions (API key 37) must not exceed the account's limit of four streams either.
     client.send(
         37,
         0,

@@ -135,8 +135,8 @@ async fn a_small_compressed_batch_can_hold_many_records() -> Result<()> {
     let many = gzip_batch(5000, &record)?;
     assert!(many.len() < 1000, "{}", many.len());
     assert_eq!(client.produce("t", &many)?, (0, 1));
-    // The batch is stored uncompressed: a stream accounts whole bytes per message, and would reclaim a batch with less than one
-    // byte each.
+    // The batch is stored uncompressed, because a stream accounts a whole number of bytes to each message. With less than one
+    // compressed byte per message, the batch would count as empty and be reclaimed.
     let mut api = Api::open(&server).await?;
     let state = api.state("t").await?;
     assert_eq!(state["messages"], 5001);

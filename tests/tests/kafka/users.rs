@@ -161,7 +161,7 @@ fn a_reload_disconnects_removed_users_and_admits_new_ones() -> Result<()> {
     alice.expect_close()?;
     assert!(login("\0alice\0s3cret")?.is_none());
     assert!(login("\0carol\0s3cret")?.is_some());
-    // ApiVersions.
+    // The remaining user's connection still responds to ApiVersions (API key 18).
     root.send(18, 0, &[])?;
     assert!(root.read_response()?.starts_with(&[0, 0]));
     Ok(())
@@ -186,7 +186,7 @@ fn a_waiting_fetch_follows_each_reload() -> Result<()> {
 
     alice.send(1, 4, &fetch_request("orders.new", 2, 1))?;
     reload(&server, &USERS.replace("[orders.new]", "[other]"))?;
-    // TOPIC_AUTHORIZATION_FAILED.
+    // The waiting fetch fails with TOPIC_AUTHORIZATION_FAILED (29).
     assert_eq!(alice.read_response()?[28..30], [0, 29]);
 
     // A DeleteTopics queued behind the fetch of a removed user never runs.

@@ -110,7 +110,7 @@ fn a_page_holds_only_its_own_records_and_counts_against_the_budget() -> Result<(
     let batch = compressed_batch(RECORD_BYTES)?;
     let mut producer = kafka::Client::open(&server)?;
     for partition in 0..PARTITIONS {
-        // No transaction, acks=all, a timeout, and one partition of the topic `t`.
+        // Start of a Produce request: no transactional ID, acks=all, a 30 s timeout, and one partition of the topic `t`.
         let start = [
             255, 255, 255, 255, 0, 0, 0x75, 0x30, 0, 0, 0, 1, 0, 1, b't', 0, 0, 0, 1,
         ];

@@ -16,7 +16,7 @@ pub fn run(server: &Server, line: &str) -> Result<Output> {
         .output()?)
 }
 
-/// The standard output of a command that must succeed.
+/// Runs a command that must succeed, and returns its standard output.
 pub fn output(server: &Server, line: &str) -> Result<String> {
     let output = run(server, line)?;
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -29,7 +29,7 @@ pub fn json(server: &Server, line: &str) -> Result<Value> {
     Ok(serde_json::from_str(&output(server, &format!("{line} --json"))?)?)
 }
 
-/// The standard error of a command that must fail.
+/// Runs a command that must fail, and returns its standard error.
 pub fn failure(server: &Server, line: &str) -> Result<String> {
     let output = run(server, line)?;
     ensure!(!output.status.success(), "{line} succeeded");

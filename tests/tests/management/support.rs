@@ -40,7 +40,7 @@ impl Api {
             .with_context(|| format!("{path} {body}"))
     }
 
-    /// The status of a request that must fail with a message.
+    /// Sends a request that must fail with an error message, and returns its HTTP status.
     pub fn refusal(&self, method: &str, path: &str, body: &Value) -> Result<u16> {
         let response = self.0.json(method, &format!("/api/v1/{path}"), body)?;
         ensure!(
@@ -52,7 +52,7 @@ impl Api {
         Ok(response.status)
     }
 
-    /// Waits until the response [contains] `expected`, and returns it.
+    /// Waits until the response includes `expected` (see [`json_contains`]), and returns it.
     pub fn await_matching(&self, path: &str, expected: &Value) -> Result<Value> {
         retry(WAIT_TIMEOUT, || {
             let found = self.get(path)?;
@@ -64,7 +64,7 @@ impl Api {
         })
     }
 
-    /// Waits until a list has these names, in this order.
+    /// Waits until the items listed at `path` have exactly these names, in this order.
     pub fn await_names(&self, path: &str, names: &[&str]) -> Result<Value> {
         self.await_matching(
             path,

@@ -149,7 +149,7 @@ async fn pipelined_messages_stay_in_order_when_the_leader_fails() -> Result<()> 
     reader.subscribe("a", 1).await?;
     let mut publisher = Login::v5("p").connect(node).await?;
     publisher.publish(&Publish::new("warm-up", "").qos(1)).await?;
-    // The first message goes to the paused leader and is lost, while the others wait for the new leader.
+    // The first message is forwarded to the paused leader and is lost, while the later ones wait for the new leader.
     cluster.pause(leader)?;
     for id in 1..=COUNT {
         publisher.send(burst("a", 1, false, id..=id)).await?;

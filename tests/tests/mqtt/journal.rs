@@ -1,4 +1,4 @@
-//! Large sessions, whose subscriptions are stored incrementally.
+//! Tests of sessions with many subscriptions, whose changes are appended to a journal instead of rewriting the session record.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::Cluster;

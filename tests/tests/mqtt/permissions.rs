@@ -127,7 +127,7 @@ async fn revoked_members_leave_all_messages_to_the_others() -> Result<()> {
         publish(&mut member, 1, &[topic]).await?;
         assert_eq!(member.take().await?.payload_text(), topic);
     }
-    // The plain subscription with the same filter stays.
+    // The client's non-shared subscription to the same filter keeps delivering permitted topics.
     assert_eq!(online.take().await?.payload_text(), "a/open");
     assert_eq!(resumed.round_trip().await?, []);
     Ok(())
@@ -143,7 +143,7 @@ async fn shares_follow_queue_group_rules() -> Result<()> {
     let mut admin = admin(&broker).await?;
     publish(&mut admin, 1, &["a", "a/open"]).await?;
     assert_eq!(client.take().await?.payload_text(), "a/open");
-    // `a.>` does not allow `a`, which waits for a member that may receive it.
+    // The rule `a.>` does not cover the topic `a`, so that message waits for a group member that may receive it.
     admin.subscribe("$share/g/a/#", 1).await?;
     assert_eq!(admin.take().await?.payload_text(), "a");
     Ok(())
@@ -270,7 +270,7 @@ async fn operator_requests_respect_deny_rules() -> Result<()> {
             "{verb} {body}"
         );
         if is_permitted {
-            // The refused requests before it were not stored.
+            // The administrator receives this request next, which shows that the refused ones before it were not stored.
             assert_eq!(admin.take().await?.payload_text(), body);
         }
     }

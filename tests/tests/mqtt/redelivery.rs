@@ -76,7 +76,7 @@ async fn an_expired_message_is_not_resent_but_released() -> Result<()> {
             .await?;
         packet_id = session.message().await?.packet_id;
     }
-    // A will with the same delay marks the expiry.
+    // Use a will, delayed by the same 3 s, as a timer: once it arrives, the messages have expired.
     session.subscribe("later", 0).await?;
     Login::v5("timer")
         .persistent()

@@ -12,7 +12,8 @@ use crate::cluster::{LISTEN, addresses};
 
 const PUBACK: u8 = 4;
 
-/// Fills the stream `S` on the topic `S/full`, and returns a subscriber whose session is another destination.
+/// Fills the stream `S`, which captures the topic `S/full`. Returns a subscriber whose persistent session also stores messages
+/// on that topic.
 async fn prepare(api: &mut Api, address: SocketAddr) -> Result<Wire> {
     let mut watcher = Login::v5("watcher").persistent().connect(address).await?;
     api.stream(

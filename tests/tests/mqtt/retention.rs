@@ -15,7 +15,7 @@ async fn subscribe_and_leave(server: &Server, login: &Login, filter: &str) -> Re
     client.disconnect().await
 }
 
-/// Each message's payload is its topic.
+/// Publishes one QoS 1 message on each topic, with the topic as its payload.
 async fn publish(server: &Server, topics: &[&str]) -> Result<()> {
     let mut client = Login::v5("").connect(address(server)?).await?;
     for topic in topics {

@@ -49,8 +49,8 @@ async fn offline_messages_are_delivered_in_order_on_reconnect() -> Result<()> {
     Ok(())
 }
 
-/// The backlog exceeds one log read, and the client reconnects to a different worker, because each new connection goes to the
-/// worker with the fewest.
+/// The backlog is larger than one log read. The client also reconnects to a different worker thread, because each new connection
+/// goes to the worker with the fewest connections.
 #[tokio::test]
 async fn a_large_offline_backlog_is_delivered_completely() -> Result<()> {
     let broker = Broker::start()?;
@@ -341,7 +341,7 @@ async fn expect_last_three_kept(config: &str) -> Result<()> {
 #[tokio::test]
 async fn cleanup_keeps_the_messages_of_a_frequently_updated_session() -> Result<()> {
     const NO_RETAINED: u8 = 0x20;
-    // Messages are kept for four times the grace period.
+    // The broker keeps stored messages for four times `return_grace` before cleanup, so a short one speeds up the test.
     let broker = Broker::start_with("mqtt: { return_grace: 3s }")?;
     let login = Login::v5("busy").persistent();
     let mut busy = login.connect(broker.address()?).await?;

@@ -25,7 +25,7 @@ async fn a_password_is_needed() -> Result<()> {
         login.clone().user("boss", "secret").connect(address).await?;
         for (name, password) in [("boss", "wrong"), ("nobody", "secret"), ("", "")] {
             let code = login.clone().user(name, password).refused(address).await?;
-            // Bad user name or password.
+            // Expect "bad user name or password": 0x86 in MQTT 5, and 4 in earlier versions.
             let wanted = if version == Version::V5 { 0x86 } else { 4 };
             assert_eq!(code, wanted, "{version:?} {name} {password}");
         }
@@ -66,7 +66,7 @@ async fn publish_and_subscribe_permissions_are_enforced() -> Result<()> {
     assert_eq!(sensor.subscribe("orders/s1/#", 1).await?, 1);
     for filter in ["orders/s2/x", "orders/#", "#", "heat/1"] {
         let code = sensor.subscribe(filter, 1).await?;
-        // "Not authorized" or "unspecified error".
+        // The reason code may be 0x87 (not authorized) or 0x80 (unspecified error).
         ensure!([0x87, 0x80].contains(&code), "{filter}: {code:#x}");
     }
     let old = Login::new(Version::V3_1_1, "s3").user("sensor", "secret");

@@ -75,7 +75,7 @@ fn skipped_messages_survive_a_restart() -> Result<()> {
     for signal in [Signal::TERM, Signal::KILL] {
         let mut server = start("")?;
         let mut sender = connect(&server)?;
-        // More messages than one selector scan covers, and than one delivery reservation.
+        // Send more messages than the broker examines in one selector scan, or reserves for delivery at once.
         for number in 0..3_000 {
             sender.send(
                 "SEND",

@@ -76,7 +76,7 @@ impl AckHistory {
         });
     }
 
-    /// Records an acknowledgement. Call this before sending it.
+    /// Records that a client acknowledges `sequence`. Call this before sending the ack.
     pub fn acknowledge(&mut self, sequence: u64) {
         self.acknowledged.insert(sequence);
     }

@@ -18,7 +18,7 @@ pub const STREAM: &str = "log";
 const WINDOW: usize = 16;
 /// Timeout for a response. The broker may wait several seconds for a new leader.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
-/// Time that a [`Kind::Pulse`] producer waits for a response before it sends the next message.
+/// Time that a [`ProducerKind::Pulse`] producer waits for a response before it sends the next message.
 const PULSE_TIMEOUT: Duration = Duration::from_millis(400);
 /// Longer than any run, so message IDs are always deduplicated.
 const DUPLICATE_WINDOW_NS: u64 = 4 * 3600 * 1_000_000_000;
@@ -34,7 +34,7 @@ pub enum Outcome {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Keeps up to [`WINDOW`] publishes in flight.
+    /// Keeps up to [`MAX_IN_FLIGHT`] publishes in flight.
     Windowed,
     /// Like `Windowed`, but with message IDs: publishes without a response are resent through any node.
     Retrying,
@@ -82,7 +82,7 @@ impl Producer {
         Ok(())
     }
 
-    /// Publishes through `nodes[node]`, or a random node for [`Kind::Retrying`], until the run ends.
+    /// Publishes through `nodes[node]`, or a random node for [`ProducerKind::Retrying`], until the run ends.
     pub async fn run(
         mut self,
         node: usize,

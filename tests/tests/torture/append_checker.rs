@@ -71,7 +71,8 @@ fn check_producer(producer: &Producer, rows: &[Row], findings: &Findings) {
                 row.n, row.sequence
             )
         });
-        // Resends do not break this order, because the next connection sends them first.
+        // Each connection's messages must be stored in increasing order. This holds for resends too, because a new connection
+        // sends them first.
         let last = last_by_connection.insert(row.connection, row.n).unwrap_or(0);
         findings.check(row.n > last, Violation::Disorder, || {
             format!(

@@ -26,7 +26,7 @@ type Outcomes = HashMap<String, Outcome>;
 /// A message's stream sequence, subject and batch sequence.
 type Row = (u64, String, u64);
 
-/// One publisher per node.
+/// The atomic batch workload: one publisher task per node, each returning the outcomes of its batches.
 pub struct Batches(JoinSet<Outcomes>);
 
 impl Batches {
@@ -88,7 +88,8 @@ async fn run(node: usize, address: SocketAddr, world: Arc<RunState>) -> Outcomes
     outcomes
 }
 
-/// Some batches are larger than a normal log entry, and some end with an expectation that fails.
+/// Publishes and commits one atomic batch. Depending on `number`, it is larger than a normal log entry, or names the wrong
+/// `Nats-Expected-Stream` so that the commit fails.
 async fn publish(api: &mut Api, subject: &str, number: usize) -> Result<Outcome> {
     let width = if number % 32 == 3 { 12_000 } else { 1 };
     for seq in 1..SIZE {

@@ -226,7 +226,8 @@ impl Flow {
         publisher.number
     }
 
-    /// Sets and deletes retained values at every QoS. Both flows of a bridge write to its two-direction topics.
+    /// Sets and deletes retained values at every QoS until the run ends. Both directions of a bridge write to its bidirectional
+    /// (`both`) topics.
     async fn retain(&self, mut random: Random) {
         let login = Login::v5(&format!("retainer-{}", self.id));
         let mut wire = None;

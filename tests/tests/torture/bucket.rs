@@ -16,7 +16,7 @@ use crate::world::{RunState, login, within};
 pub const STREAM: &str = "KV_torture";
 const KEYS: u64 = 4;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
-/// Error code for `wrong last sequence`: another client updated the key first.
+/// JetStream error code of a failed compare-and-set: another client updated the key first.
 const CONFLICT: u64 = 10071;
 const MESSAGE_NOT_FOUND: u64 = 10037;
 
@@ -29,7 +29,7 @@ enum ReadMode {
     Leader,
 }
 
-/// The bucket, shared by its clients.
+/// The key-value workload: a handle to the history of operations, shared by all clients of the bucket.
 #[derive(Clone)]
 pub struct Bucket {
     history: Arc<Mutex<History>>,
@@ -57,7 +57,7 @@ impl Bucket {
         self.history.lock()
     }
 
-    /// Runs one client against one node until the run ends. Returns the number of successful steps.
+    /// Runs one client against one node until the run ends. Returns the number of read-and-update rounds that completed.
     pub async fn run(self, client: String, address: SocketAddr, mut random: Random) -> u64 {
         let (mut number, mut responses) = (0, 0);
         while !self.world.is_over() {

@@ -59,7 +59,7 @@ impl History {
         self.highest.get(key).map_or(0, |(revision, _)| *revision)
     }
 
-    /// Records an attempted write. Returns the same as [`History::begin`].
+    /// Records an attempted write. Returns the key's [`History::min_visible_revision`].
     pub fn send(&mut self, key: &str, value: &str) -> u64 {
         self.sent.insert(value.to_owned(), key.to_owned());
         self.begin(key)
@@ -88,7 +88,7 @@ impl History {
         });
     }
 
-    /// Records a read. `min_revision` is the result of [`History::begin`] from before the read.
+    /// Records a read. `min_revision` is the result of [`History::min_visible_revision`] from before the read.
     pub fn read(&mut self, min_revision: u64, key: &str, revision: u64, value: &str, description: &str) {
         self.findings.check(revision >= min_revision, Violation::Stale, || {
             let highest = self.highest.get(key);

@@ -22,7 +22,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for draining the consumer.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A message of the stream.
+/// A message of the `jobs` stream, whose body is a random number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Job {
     pub sequence: u64,
@@ -37,7 +37,7 @@ impl Job {
     }
 }
 
-/// The consumer, shared by its clients.
+/// The consumer workload: a handle to the acknowledgement history, shared by the publisher and all consuming clients.
 #[derive(Clone)]
 pub struct ConsumerWorkload {
     acks: Arc<Mutex<AckHistory>>,

@@ -108,7 +108,7 @@ async fn five_nodes_lose_nothing() -> Result<()> {
     run_and_check(5, 1.5, false).await
 }
 
-/// Always short, because the other workloads' streams have no limits and would fill the disks.
+/// This run is always short, because the streams of most workloads have no size limits and would fill the small disks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn a_cluster_loses_nothing_on_small_disks() -> Result<()> {

@@ -128,7 +128,7 @@ pub struct Nemesis {
     remaining: Vec<Fault>,
     /// The only node whose files may be corrupted.
     damage_target: usize,
-    /// The last message that the current fault published.
+    /// The last of the large messages published during the current fault, which every replica must have after recovery.
     bulk: Option<Stored>,
     random: Random,
     world: Arc<RunState>,
@@ -244,7 +244,7 @@ impl Nemesis {
             Fault::PowerOne => self.lose_power(&[victim]),
             Fault::PowerAll => self.lose_power(&all),
             Fault::SlowLinks => {
-                // The leader needs three seconds to send the message to its followers.
+                // Limit the bandwidth so that the leader needs three seconds to send the 7.5 MB message to all its followers.
                 self.nodes
                     .network
                     .as_mut()
@@ -431,5 +431,5 @@ impl Nemesis {
 
 /// The stream that receives the publishes that probe a node's health.
 pub const PROBE: &str = "probe";
-/// The size-limited stream that takes the large messages.
+/// The size-limited stream that stores the large messages published during the slow-link and small-disk faults.
 pub const BULK: &str = "bulk";

@@ -125,7 +125,7 @@ impl Network {
         Ok(())
     }
 
-    /// Whether the limit has delayed any packet.
+    /// Returns whether the bandwidth limit has delayed any packet.
     pub fn has_throttled(&self) -> Result<bool> {
         let statistics: Result<Vec<_>> = self
             .limited

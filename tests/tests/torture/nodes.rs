@@ -38,9 +38,9 @@ const USERS: &str = "auth:
     - { name: a, password: a, account: A }
 ";
 
-/// The size of a tmpfs between faults.
+/// Size of each node's tmpfs disk while no fault has shrunk it.
 const DISK_MIB: u64 = 512;
-/// See `faultfs/clock.c`.
+/// File in a node's directory that holds its clock offset in seconds, read by the preloaded library `faultfs/clock.c`.
 const SKEW_FILE: &str = "clock-skew";
 
 /// Cluster size and disk setup.

@@ -17,10 +17,10 @@ use crate::queues::{DRAIN_TIMEOUT, QueueHistory, RESPONSE_TIMEOUT};
 use crate::world::{RunState, Violation};
 
 const QUEUE: &str = "/queue/receipts";
-/// The queue's number in findings.
+/// Number that identifies this queue in violation reports, which it shares with the AMQP workload's numbered queues. It is
+/// STOMP's port.
 const QUEUE_NUMBER: usize = 61613;
 const TRANSACTION: (&str, &str) = ("transaction", "t");
-/// Messages per transaction.
 const MESSAGES_PER_TRANSACTION: u64 = 3;
 const TRANSACTIONS_PER_CONNECTION: u64 = 30;
 const INTERVAL: Duration = Duration::from_millis(30);

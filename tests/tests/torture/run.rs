@@ -175,7 +175,7 @@ pub async fn prepare(nodes: &Nodes) -> Result<()> {
 
 struct Clients {
     producers: JoinSet<Producer>,
-    /// Each task yields its client's name and number of responses.
+    /// Tasks of all clients except the producers. Each yields its client's name and number of responses.
     others: JoinSet<(String, u64)>,
     bucket: Bucket,
     work: ConsumerWorkload,
@@ -235,7 +235,7 @@ impl Clients {
         let (producers, mut response_counts) = within(FINISH_TIMEOUT, all)
             .await
             .context("a client does not end")?;
-        // Skip pulse producers: with their short timeout, they may get no response on a slow machine.
+        // Skip the `Pulse` producers: with their short response timeout, they may get no response at all on a slow machine.
         let waiting = producers.iter().filter(|producer| producer.kind != Kind::Pulse);
         response_counts.extend(waiting.map(|producer| {
             let count = producer.acknowledged().count() as u64;

@@ -18,9 +18,9 @@ use crate::world::{Findings, RunState, Violation, within};
 /// Number of publishers for each of QoS 1 and QoS 2.
 const PUBLISHERS: u64 = 2;
 const SUBSCRIBERS: u64 = 2;
-/// The sessions that share a subscription.
+/// IDs of the sessions that are members of the shared subscription.
 const MEMBERS: Range<u64> = SUBSCRIBERS..SUBSCRIBERS + 2;
-/// Messages that a publisher pipelines.
+/// Number of messages that a publisher sends before it waits for their acknowledgements.
 const WINDOW: u64 = 4;
 /// Timeout for a response. The broker may wait several seconds for a new leader.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -281,7 +281,8 @@ impl Sessions {
         check(&sent, &shared, MEMBERS.start, &self.world.findings);
     }
 
-    /// Returns the merged messages of all members. They are sorted, because a shared subscription has no order.
+    /// Returns the message numbers that all members of the shared subscription received, by publisher. They are sorted, because
+    /// a shared subscription has no order.
     fn shared(&self) -> BTreeMap<u64, Vec<u64>> {
         let mut shared: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for (publisher_id, numbers) in self.histories.lock().range(MEMBERS).flat_map(|(_, got)| &got.numbers) {
@@ -291,7 +292,7 @@ impl Sessions {
         shared
     }
 
-    /// Receives until the members have every acknowledged message.
+    /// Receives as member `id` of the shared subscription, until all members together have every acknowledged message.
     async fn drain_member(&self, id: u64) {
         let receive = async || -> Result<()> {
             let mut wire = login("s", id).connect(self.nodes[0]).await?;
@@ -386,7 +387,7 @@ impl Publisher {
                 ..Publish::new(&self.topic, number.to_string()).qos(self.qos)
             };
             wire.send(message.encode(Version::V5)).await?;
-            // Spreads the window over several log entries.
+            // Sleep briefly, so that the pipelined messages end up in several Raft log entries.
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         for number in unacked {

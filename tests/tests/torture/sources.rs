@@ -26,7 +26,8 @@ pub async fn create(api: &mut Api, replicas: usize) -> Result<()> {
         ),
         (SOURCED, json!({"sources": [{"name": QUEUE}]})),
     ] {
-        // A repeated attempt would differ in `mirror_direct`, which is inherited once the origin exists.
+        // Skip streams that an earlier attempt created. Creating the mirror again would conflict in `mirror_direct`, which it
+        // inherits once the origin exists.
         if api.state(name).await.is_err() {
             config["subjects"] = json!([]);
             config["num_replicas"] = replicas.into();

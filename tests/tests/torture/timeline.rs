@@ -8,7 +8,7 @@ use crate::nemesis::Fault;
 const LABEL_WIDTH: u64 = 230;
 const PLOT_WIDTH: u64 = 1200;
 const ROW_HEIGHT: usize = 18;
-/// A longer interval without events is drawn as a gap.
+/// Intervals without events that are longer than this are drawn as gaps in a client's row.
 const GAP_MS: u64 = 500;
 
 const FAULT: &str = "#444";

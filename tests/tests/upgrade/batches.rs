@@ -25,7 +25,7 @@ fn varint(value: usize) -> Vec<u8> {
     bytes
 }
 
-/// Records with values of 1 MiB.
+/// Encodes `count` Kafka records, each with a value of 1 MiB.
 fn records(count: usize) -> Vec<u8> {
     let record = |number| {
         let body = [vec![0, 0], varint(number), vec![1], varint(MIB), vec![0; MIB + 1]].concat();

@@ -66,7 +66,7 @@ impl Queue {
         Ok(())
     }
 
-    /// The new `queue get` works whichever versions the node and the queue's leader run.
+    /// Checks that the new binary's `queue get` shows the next message, whichever versions the node and the queue's leader run.
     async fn peek(&self, node: &Server) -> Result<()> {
         until("a peek shows the next message", async || {
             let output = Command::new(std::fs::canonicalize(binaries::broker()?)?)

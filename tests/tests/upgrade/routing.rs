@@ -11,7 +11,7 @@ use mainstem_tests::server::{Server, Signal};
 use crate::STEPS;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// An MQTT connection activates format 5, which includes format 4.
+/// Log line that shows format 4 is active: an MQTT connection activates format 5, which includes format 4.
 const ACTIVATED: &str = "format version 5 is now in use";
 
 /// Returns an endpoint whose addresses are valid only for MQTT and Kafka.

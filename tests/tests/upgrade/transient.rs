@@ -13,7 +13,7 @@ const CONSUMER: &str = "c";
 const PUBLISHED: u64 = 6;
 const REMAINING: u64 = 4;
 const CONSUMED_FIRST: u64 = 2;
-/// `JSStreamNotFoundErr`
+/// JetStream error code, named `JSStreamNotFoundErr` in nats-server.
 const NOT_FOUND: u64 = 10059;
 
 /// The stream most recently created through each node, indexed by node.
@@ -41,7 +41,7 @@ impl TransientStreams {
 }
 
 async fn create_and_use(cluster: &Cluster, node: usize, next: usize, name: &str) -> Result<()> {
-    // Rotate through the kinds, so that each is created through each node.
+    // Rotate through these storage types and replica counts, so that each is created through each node.
     let kinds = [("file", 3), ("memory", 3), ("file", 1)];
     let number = name.bytes().map(usize::from).sum::<usize>() + node;
     let (storage, replicas) = kinds[number % kinds.len()];

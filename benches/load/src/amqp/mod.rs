@@ -49,7 +49,7 @@ pub struct Flow {
 /// Default number of unconfirmed messages per publisher.
 pub const WINDOW: u32 = 500;
 
-/// Limited because each publisher has its own thread.
+/// Maximum number of queues in a run; limited because each publisher has its own thread.
 const MAX_QUEUES: usize = 256;
 const MAX_NAME_BYTES: usize = 200;
 /// Maximum undelivered messages per queue. Publishers pause at this limit, so a backlog cannot build up in the broker.

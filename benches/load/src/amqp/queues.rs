@@ -215,7 +215,8 @@ impl IdleQueues {
         held.and_then(|report| deleted.map(|()| report))
     }
 
-    /// Splits the queues over up to [`CONNECTIONS`] threads, each with its own connection, and runs `work` on each share.
+    /// Splits the queues over up to [`PARALLEL_CONNECTIONS`] threads, each with its own connection, and runs `work` on each
+    /// share.
     fn in_parallel(
         &self,
         target: &Target,

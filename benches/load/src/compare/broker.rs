@@ -39,7 +39,7 @@ const DIR_PLACEHOLDER: &str = "{dir}";
 const PORT_PLACEHOLDER: &str = "{port}";
 
 impl Broker {
-    /// `command` is split at whitespace.
+    /// Creates a broker definition from `command`, which is split at whitespace. `name` defaults to the program's file name.
     ///
     /// # Errors
     /// The command is empty.

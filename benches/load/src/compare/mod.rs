@@ -204,7 +204,7 @@ fn compare_row(row: &Row, brokers: &[Broker], args: &Args, progress: &Progress) 
             }
             let result = row.job.run(&running.target(), progress).and_then(|report| {
                 match report.is_paced_publishing() {
-                    // Lost messages have their own column here, and do not fail the run.
+                    // Fixed-rate runs report lost messages in their own column, so loss does not fail the run.
                     true => Ok(report),
                     false => report.check().map(|()| report),
                 }

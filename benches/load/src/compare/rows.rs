@@ -39,13 +39,13 @@ const BACKGROUND_200K: Background = Background {
     subscriptions: 200_000,
     connections: 1,
 };
-/// Stays safely below a limit of 20,000 open files.
+/// Number of connections in the idle benchmarks; safely below a limit of 20,000 open files.
 const IDLE_CONNECTIONS: usize = 15_000;
 /// Number of subjects that a publisher cycles through in the `varied` rows.
 const SPREAD: usize = 64;
 const LATENCY_RATE: u64 = 10_000;
 
-/// The core NATS rows, with runs of `duration`.
+/// Returns the core NATS benchmarks, with runs of `duration`.
 pub fn all(duration: Duration) -> Vec<Row> {
     let stop = Stop::After(duration);
     let flow = |publishers, subscribers, payload_bytes| flow(publishers, subscribers, payload_bytes, stop);
@@ -131,7 +131,7 @@ fn flow(publishers: usize, subscribers: usize, payload_bytes: usize, stop: Stop)
     }
 }
 
-/// The stream rows. `messages` is the number preloaded for the read benchmarks.
+/// Returns the JetStream benchmarks. `messages` is the number preloaded for the read benchmarks.
 pub fn log(duration: Duration, messages: u64) -> Vec<Row> {
     let publish_to = |publishers, outstanding, (streams, subjects)| Work::Publish {
         publishers,
@@ -182,7 +182,7 @@ pub fn log(duration: Duration, messages: u64) -> Vec<Row> {
     .collect()
 }
 
-/// The MQTT rows.
+/// Returns the MQTT benchmarks.
 pub fn mqtt(duration: Duration) -> Vec<Row> {
     let flow = |subscribers, qos| {
         Job::Mqtt(mqtt::Flow {
@@ -214,7 +214,7 @@ pub fn mqtt(duration: Duration) -> Vec<Row> {
     .collect()
 }
 
-/// The AMQP rows.
+/// Returns the AMQP benchmarks.
 pub fn amqp(duration: Duration) -> Vec<Row> {
     let stop = Stop::After(duration);
     let spec = |is_transient| amqp::QueueSpec {
@@ -261,7 +261,7 @@ pub fn amqp(duration: Duration) -> Vec<Row> {
     .collect()
 }
 
-/// The Kafka rows.
+/// Returns the Kafka benchmarks.
 pub fn kafka(duration: Duration) -> Vec<Row> {
     let flow = |partitions, batch, work| {
         Job::Kafka(kafka::Flow {
@@ -308,7 +308,7 @@ pub fn warm_kafka(target: &Target, time: Duration, progress: &Progress) -> Resul
     Ok(())
 }
 
-/// The cluster rows.
+/// Returns the benchmarks that run against a cluster.
 pub fn cluster(duration: Duration) -> Vec<Row> {
     let publish = |publishers, drive, streams| Work::Publish {
         publishers,
@@ -360,10 +360,11 @@ const MIN_LONG_RUN: Duration = Duration::from_secs(10);
 const SCALE_COUNT: usize = 10_000;
 /// Number of records that the Kafka `consume` row reads.
 const RECORDS: u64 = 500_000;
-/// Records per second: about half of Kafka's throughput with one partition on two cores.
+/// Produce rate of the Kafka latency benchmark, in records per second: about half of Kafka's throughput with one partition on
+/// two cores.
 const KAFKA_RATE: u32 = 15_000;
 /// Number of keys in the key-value bucket.
 const KEYS: usize = 1000;
-/// The pull row reads only 1/N of the messages, because acknowledging is slower than reading.
+/// The pull benchmark reads the preloaded message count divided by this, because acknowledging is slower than reading.
 const PULL_DIVISOR: u64 = 4;
 const SUBJECT: &str = "bench";

@@ -59,9 +59,9 @@ pub const WINDOW_BYTES: u64 = 8 << 20;
 /// Limit on outstanding bytes over all subscribers.
 const MAX_OUTSTANDING_BYTES: u64 = 256 << 20;
 
-/// Subjects are numbered with four digits.
+/// Maximum number of subjects, because they are numbered with four digits.
 const MAX_SUBJECTS: usize = 10_000;
-/// The number of five-digit subscription IDs.
+/// Maximum number of subscribers: the count of five-digit subscription IDs.
 const MAX_SUBSCRIBERS: usize = 90_000;
 
 /// Subscription IDs have five digits, so that all deliveries have the same size.

@@ -55,11 +55,11 @@ pub enum Work {
     Idle(Duration),
 }
 
-/// Default batch size. With 1 KiB records, this and `WINDOW` match the defaults of Kafka's producer.
+/// Default records per batch. With 1 KiB records, this and `DEFAULT_BATCHES_IN_FLIGHT` match the defaults of Kafka's producer.
 pub const BATCH: u32 = 16;
 pub const WINDOW: u32 = 5;
 
-/// Limited because each partition has its own thread.
+/// Maximum number of partitions in a throughput run; limited because each partition has its own thread.
 const MAX_PARTITIONS: usize = 256;
 const MAX_BATCH_BYTES: usize = 1_000_000;
 /// `acks=all`: wait for all in-sync replicas.

@@ -17,7 +17,7 @@ use crate::{Target, amqp, kafka};
 pub enum Destination {
     /// A durable queue bound to `amq.topic`.
     Queue(Address),
-    /// A Kafka topic with `mainstem.from`.
+    /// A Kafka topic whose `mainstem.from` setting makes it capture the MQTT messages.
     Topic(Address),
 }
 

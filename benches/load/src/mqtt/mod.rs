@@ -32,9 +32,9 @@ use crate::report::{Report, Unit};
 /// The topology and settings of a throughput run.
 #[derive(Clone, Debug)]
 pub struct Flow {
-    /// Each publisher has its own thread.
+    /// Number of publishers; each has its own thread.
     pub publishers: usize,
-    /// Subscribers are spread evenly over the publishers' topics.
+    /// Number of subscribers, spread evenly over the publishers' topics.
     pub subscribers: usize,
     /// QoS of both publishes and subscriptions.
     pub qos: Qos,
@@ -55,7 +55,7 @@ pub const WINDOW: u16 = 100;
 const MAX_POLL_DELAY: Duration = Duration::from_millis(50);
 
 const MAX_PUBLISHERS: usize = 256;
-/// Stays safely below the number of ephemeral ports for one address.
+/// Maximum number of subscribers; safely below the number of ephemeral ports for one address.
 const MAX_SUBSCRIBERS: usize = 25_000;
 const MAX_TOPIC_BYTES: usize = 1024;
 /// At QoS 0: the limit on outstanding bytes per subscriber, on average.
@@ -91,7 +91,8 @@ impl Flow {
         )
     }
 
-    /// Publishes, and waits until everything is delivered. `receive` adds `counted_len` to its count for each message.
+    /// Publishes, and waits until everything is delivered. `receive` runs the subscribers; its counts grow by `counted_len` per
+    /// message (the message size if it counts bytes, otherwise 1).
     fn measure<R: Send>(
         &self,
         work: String,
@@ -195,7 +196,7 @@ impl Flow {
         check_topic(&self.topic)
     }
 
-    /// One topic per publisher/subscriber pair. Extra clients of either side share those topics.
+    /// Returns the number of topics: one per publisher/subscriber pair. Extra clients of either side share those topics.
     fn topic_count(&self) -> usize {
         self.publishers.min(self.subscribers)
     }
@@ -216,7 +217,8 @@ impl Flow {
         message.len() as u64
     }
 
-    /// The amount that a subscriber counts per message: its size at QoS 0, otherwise 1.
+    /// Returns how much a subscriber's counter grows per message: the message size at QoS 0, where only bytes are counted, and
+    /// otherwise 1.
     fn counted_len(&self) -> u64 {
         match self.qos {
             Qos::AtMostOnce => self.message_len(),

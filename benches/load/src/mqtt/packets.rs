@@ -7,14 +7,14 @@ use crate::address::Login;
 /// A broker packet, usually with its packet ID. Benchmarks need neither topic nor payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Packet {
-    /// Holds the return code.
+    /// CONNACK, with its return code.
     ConnAck(u8),
     Publish(Qos, u16),
     PubAck(u16),
     PubRec(u16),
     PubRel(u16),
     PubComp(u16),
-    /// Holds the return code of the only filter.
+    /// SUBACK, with the return code of its only filter.
     SubAck(u8),
 }
 
@@ -118,7 +118,7 @@ fn scan_publish(first: u8, body: &[u8]) -> Option<Packet> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Session {
     Persistent = 0,
-    /// Also discards an existing persistent session.
+    /// A clean session, which also discards an existing persistent session.
     Clean = 0x02,
 }
 

@@ -22,7 +22,7 @@ pub struct Report {
     pub count: u64,
     pub seconds: f64,
     pub per_second: f64,
-    /// Counts payload bytes only.
+    /// Throughput in megabytes per second, counting payload bytes only.
     pub megabytes_per_second: f64,
     /// Messages published; 0 with external publishers.
     pub published: u64,

@@ -27,7 +27,7 @@ pub struct ClosedLoop {
     pub body_bytes: usize,
 }
 
-/// The encoded request prefix of each subject.
+/// The encoded request prefix (`PUB <subject> `) of each subject that the run sends to.
 #[derive(Clone)]
 pub struct Subjects(Vec<Vec<u8>>);
 

@@ -36,7 +36,7 @@ pub struct Stored {
     pub in_memory: bool,
     /// Number of replicas of each stream.
     pub replicas: u8,
-    /// Ignored by `Replay` and `Pull`, which end when all messages are received.
+    /// Stop condition. Ignored by `Replay` and `Pull`, which end when all messages are received.
     pub stop: Stop,
 }
 

@@ -29,7 +29,8 @@ pub struct OpenLoop {
     pub body_bytes: usize,
 }
 
-/// Polling at this interval is precise enough, and cheaper than a wake-up per message.
+/// Sleep between iterations of the send loop. Polling at this interval is precise enough, and cheaper than a wake-up per
+/// message.
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 impl OpenLoop {

@@ -107,7 +107,7 @@ impl Victim {
 
 impl Drop for Victim {
     fn drop(&mut self) {
-        // It may be dead already.
+        // Errors are ignored: the benchmark may already have killed the process.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -66,7 +66,7 @@ impl Packer {
     }
 }
 
-/// Splits a run into parts of about `MESSAGE_BYTES`.
+/// Splits a run into parts of about `TARGET_MESSAGE_BYTES`.
 fn split_run(run: Run<'_>) -> impl Iterator<Item = Run<'_>> {
     let mut rest = run.entries;
     std::iter::from_fn(move || {

@@ -159,7 +159,8 @@ pub fn http_port_key(api: Api) -> &'static str {
     ][api as usize]
 }
 
-/// The default HTTP ports are common choices for monitoring and WebSocket, and a configured listener takes precedence.
+/// Disables, with a warning, each HTTP API whose default port is taken by an explicitly configured listener. Those defaults are
+/// common choices for monitoring and WebSocket.
 pub fn yield_default_ports(options: &mut Options) {
     let taken: Vec<_> = listeners(options)
         .into_iter()

@@ -29,7 +29,7 @@ pub(super) fn read(draft: &mut Draft, file: &Map, report: &mut Report) {
     });
 }
 
-/// Reads a listener key. Like the functions below, returns whether it recognized `key`.
+/// Reads `key` into `draft` if it is a listener setting. Returns whether the key was recognized.
 fn listeners(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
         "listen" => {

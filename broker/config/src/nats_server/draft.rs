@@ -18,7 +18,7 @@ pub(super) const DEFAULT_HOST: &str = "0.0.0.0";
 #[derive(Debug, Default)]
 pub(super) struct Draft {
     pub host: String,
-    /// -1: any free port.
+    /// The client port; -1 means any free port.
     pub port: i64,
     pub client_advertise: String,
     pub server_name: String,
@@ -28,7 +28,7 @@ pub(super) struct Draft {
     pub trace: bool,
     /// Trace message headers, but not payloads.
     pub trace_headers: bool,
-    /// 0: no limit.
+    /// Maximum payload bytes logged per traced message; 0 means no limit.
     pub max_traced_bytes: i64,
     /// Omit timestamps from log lines.
     pub no_log_time: bool,
@@ -99,7 +99,7 @@ pub(super) struct JetStream {
     pub enabled: bool,
     pub domain: String,
     pub strict: bool,
-    /// `None`: unset; negative: 75% of what is available.
+    /// Memory storage limit in bytes. `None` if unset; a negative value means 75% of the available memory.
     pub max_memory: Option<i64>,
     pub max_store: Option<i64>,
     pub limits: StreamLimits,

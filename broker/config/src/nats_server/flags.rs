@@ -188,8 +188,10 @@ impl Flags {
         }
     }
 
+    /// Checks that the secret flags (`--auth`, `--pass`) are not empty.
+    ///
     /// # Errors
-    /// A secret is empty, as a template writes it for an unset variable. Accepting it would disable authentication.
+    /// A secret is empty, typically because a template expanded an unset variable. Accepting it would disable authentication.
     pub fn check_secrets(&self) -> Result<(), String> {
         let empty = |name| self.text(name).is_some_and(|text| secret::read(text).is_none());
         match SECRETS.iter().find(|(name, _)| empty(name)) {

@@ -15,7 +15,7 @@ pub(super) struct Mqtt {
     /// 0: no listener. -1: any free port.
     port: i64,
     tls: Option<Tls>,
-    /// 0: unset.
+    /// Maximum unacknowledged messages per client; 0 selects the default.
     max_ack_pending: i64,
 }
 

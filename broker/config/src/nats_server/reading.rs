@@ -139,7 +139,8 @@ pub(super) fn map(node: &Node) -> ReadResult<&Map> {
     }
 }
 
-/// Returns the node as a map, or else the error `expected`, with `%T` replaced by the actual type.
+/// Returns the node as a map, or else an error with the message `expected`, in which `%T` is replaced by the node's Go type
+/// name.
 pub(super) fn map_or<'n>(node: &'n Node, expected: &str) -> ReadResult<&'n Map> {
     match &node.value {
         Value::Map(map) => Ok(map),

@@ -51,7 +51,7 @@ pub(super) fn options(mut draft: Draft) -> Result<Options, String> {
     check_store_dir(&draft)?;
     let streams = streams(&draft, &auth)?;
     let mqtt = draft.mqtt.resolve()?;
-    // Without MQTT, a slash in a nats-server configuration is an ordinary character.
+    // Translate MQTT-style topic filters in permissions only if MQTT is enabled; otherwise `/` is an ordinary subject character.
     if mqtt.enabled {
         warnings.extend(
             topic_filters::translate(&mut auth)

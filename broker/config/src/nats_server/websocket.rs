@@ -27,7 +27,7 @@ const DEFAULT_HANDSHAKE_TIMEOUT_MS: u64 = 2_000;
 #[derive(Debug, Default)]
 pub(super) struct Websocket {
     pub host: String,
-    /// 0: no listener. -1: any free port.
+    /// Listener port; 0 disables the listener, and -1 means any free port.
     pub port: i64,
     pub no_tls: bool,
     pub tls: Option<Tls>,

@@ -19,7 +19,7 @@ use mainstem_net::config::TlsConfig;
 use mainstem_streams::ZONE_TAG;
 use mainstem_transport::Login;
 
-/// The complete input of `start`.
+/// All resolved settings that the broker starts with.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
     /// Selects the log messages and the signal handling.
@@ -214,7 +214,8 @@ pub struct StreamLimits {
     pub max_request_batch: Option<u32>,
     /// Longest `duplicate_window` of a stream.
     pub max_duplicate_window_ms: Option<u64>,
-    /// For this and the other limits on batches, `None` means the default.
+    /// Maximum publish batches in flight per stream. For this and the other `max_batch_*` fields, `None` selects the default
+    /// instead of removing the limit.
     pub max_batch_inflight_per_stream: Option<u32>,
     pub max_batch_inflight_total: Option<u32>,
     pub max_batch_size: Option<u32>,

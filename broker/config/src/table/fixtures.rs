@@ -27,7 +27,7 @@ pub static FIXTURES: &[Key<FixturesOptions>] = &[
     ),
 ];
 
-/// A frontend's `fixtures_dir`.
+/// Builds the `fixtures_dir` key of a frontend's section.
 pub const fn dir<T>(field: Field<T>) -> Key<T> {
     Key::optional(
         "fixtures_dir",

@@ -460,7 +460,7 @@ fn ports_can_be_turned_off_and_reopened() {
         other => panic!("untested port {other}"),
     };
     let settables = crate::settables();
-    // A plaintext port does not load without the certificate of its section.
+    // Skip the `tls.plaintext_port` keys, which cannot be set without a certificate in their section.
     for port in settables
         .iter()
         .filter(|key| key.noun == "port" && !key.key.contains(".tls."))

@@ -13,7 +13,7 @@ use super::line::{Line, LineError};
 use crate::report::{Origin, Report};
 use crate::variables::Variables;
 
-/// Enough for about 350,000 users.
+/// Size limit of the users file; enough for about 350,000 users.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 const KEY: &str = "auth.users_file";
 

@@ -233,7 +233,8 @@ impl Access {
             connected.principal = principal;
             Ok(())
         });
-        // Closing takes a moment, during which no other connection should be evicted in its place.
+        // Release the connection's slot now. Closing takes a moment, during which another connection could be evicted
+        // needlessly.
         if outcome.is_err() && std::mem::take(&mut connected.is_counted) {
             connected.account.disconnect();
         }

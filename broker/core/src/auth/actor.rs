@@ -60,7 +60,7 @@ struct Request {
     login: Principal,
     name: String,
     role: Role,
-    /// A client of the operator subjects that the administration APIs would refuse.
+    /// The client uses the NATS operator subjects without the role that the administration APIs require.
     lacks_role: bool,
     sees_all: bool,
     via: &'static str,
@@ -69,7 +69,7 @@ struct Request {
 }
 
 impl Actor {
-    /// Creates the actor for a client of the administration API named by `via`.
+    /// Creates the actor for a client of the named administration API.
     ///
     /// # Errors
     /// The user has no role.

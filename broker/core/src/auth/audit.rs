@@ -11,7 +11,7 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 const BACKLOG: usize = 4096;
 /// The part of the backlog that only users with a role can fill.
 const RESERVED: usize = BACKLOG / 2;
-/// Longer fields, which quote a client's input, are truncated.
+/// Maximum characters per entry field. Fields quote a client's input, so longer ones are truncated.
 const MAX_FIELD_CHARS: usize = 512;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -18,7 +18,7 @@ pub struct Principal {
     pub(super) proof: Proof,
     pub(super) account: Arc<Account>,
     pub(crate) permissions: Option<Arc<Permissions>>,
-    /// The value of `%c` in permissions.
+    /// The MQTT client ID, which replaces the `%c` placeholder in permissions.
     pub(super) client_id: Option<Arc<str>>,
 }
 
@@ -29,7 +29,7 @@ pub(super) enum Proof {
     Anonymous,
     Token(Arc<str>),
     User(Arc<UserConfig>),
-    /// A part of the broker, which a reload of the users does not affect.
+    /// An internal component of the broker, such as a bridge. Reloading the users does not affect it.
     Service(Arc<str>),
 }
 
@@ -193,7 +193,8 @@ impl Principal {
     pub fn may_read_stored(&self, subject: &[u8]) -> bool {
         let resource = subject::split_at_queue(subject).map_or(subject, |(queue, _)| queue);
         if subject::is_reserved(resource) {
-            // These wrap clients' messages, and full access does not cover their `$` subjects.
+            // These internal subjects wrap clients' messages, and full access does not cover wrapped subjects that start with
+            // `$`.
             let wrappers: [&[u8]; 3] = [b"$MAINSTEM.undeliverable.", b"$MQTT.msgs.$", b"$MQTT.rmsgs.$"];
             let is_wrapped = wrappers.iter().any(|prefix| subject.starts_with(prefix));
             self.has_full_access() && (!is_wrapped || self.may_receive_all(b">", WildcardScope::All))

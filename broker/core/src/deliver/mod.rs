@@ -404,7 +404,7 @@ pub(crate) fn report_local_no_responders(publisher: &Rc<Conn>, run: &Run<'_>) {
 /// The forwarding of a queue group message to another worker or peer.
 struct Hop<'a> {
     destination: usize,
-    /// This is the second hop; there is no third.
+    /// Whether this is the message's second hop between workers or nodes. There is never a third.
     redirected: bool,
     /// The message has no other recipient.
     sole: bool,

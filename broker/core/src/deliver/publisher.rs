@@ -34,7 +34,7 @@ pub struct Publisher<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forbidden;
 
-/// Maximum messages per run, so that its entries fit in the L1 cache.
+/// Maximum messages per run (consecutive publishes to one subject), so that the run's entries fit in the L1 cache.
 const MAX_RUN_MESSAGES: usize = 1024;
 
 impl<'a> Publisher<'a> {

@@ -21,7 +21,7 @@ pub(crate) struct InterestChange<'a> {
 /// A filter, and optionally a queue group on it.
 type Entry = (Box<[u8]>, Option<Arc<[u8]>>);
 
-/// Entries of a peer that are removed per acquisition of the write locks.
+/// Number of a peer's interest entries that are removed per acquisition of the write locks.
 const REMOVAL_BATCH: usize = 512;
 
 impl NodeInterest {
@@ -55,8 +55,8 @@ impl NodeInterest {
         }
     }
 
-    /// Visits all of this node's own interest. A concurrent change is either visited, or its author sees everything that the
-    /// caller did before this call.
+    /// Visits all of this node's own interest. A concurrent change is either visited, or the thread that makes it sees
+    /// everything that the caller did before this call.
     pub(crate) fn visit_own(&self, visit: &mut dyn FnMut(InterestChange<'_>)) {
         self.visit_all(&mut |filter, interest| {
             if interest.is_own() {

@@ -1,7 +1,7 @@
-//! A persistent trie of subject filters.
+//! A persistent trie of subject filters, used for both per-worker and node-wide subscription interest.
 //!
-//! It serves both levels of interest. `Arc::make_mut` on the way down updates a uniquely owned trie in place, and copies the
-//! path of one that is shared with readers.
+//! Updates use `Arc::make_mut` at each node: a uniquely owned trie is changed in place, while one that is shared with readers
+//! has the affected path copied.
 
 use std::sync::Arc;
 
@@ -257,7 +257,6 @@ mod tests {
         found
     }
 
-    /// Lists all filters with their values.
     fn listed(trie: &Trie<Ids>) -> BTreeMap<String, Vec<u32>> {
         let mut listed = BTreeMap::new();
         trie.for_each(&mut |filter, ids| {

@@ -179,7 +179,7 @@ impl<'p> InboundBatch<'p> {
             .count_in(run.entries.len() as u64, run.body_bytes());
     }
 
-    /// Identifies the peer's connection, for "no responders" notices.
+    /// Converts the ID of a publishing connection on the peer to an [`Origin`], to which "no responders" notices can be sent.
     fn origin(&self, origin: PeerOrigin) -> Origin {
         Origin {
             peer: Some(self.peer.destination),

@@ -98,7 +98,8 @@ impl Peer {
         self.retain_interest(&|_| false);
     }
 
-    /// Removes the peer's interest, except the entries that `keep` accepts. Their counts are not meaningful.
+    /// Removes the peer's interest, except the entries that `keep` accepts. The `count` field of the entries passed to `keep` is
+    /// not meaningful.
     pub fn retain_interest(&self, keep: &dyn Fn(&PeerInterest<'_>) -> bool) {
         if self.traffic().interest_entries == 0 {
             // Avoid scanning all filters of this node.

@@ -46,7 +46,7 @@ pub struct PeerRun<'a> {
     pub queue: Option<&'a [u8]>,
     /// The run has no other recipient, so the publisher gets "no responders" if it is not delivered.
     pub sole: bool,
-    /// Shared taps get the run too.
+    /// Whether the receiver also passes the run to its taps that capture messages from other nodes.
     pub tapped: bool,
     /// The publisher, or `None` for the broker's own messages.
     pub origin: Option<PeerOrigin>,

@@ -1,9 +1,9 @@
 //! Peers: the other nodes of the cluster, as routing destinations.
 //!
-//! A peer's interest is one more bit in the node-wide interest, beside those of workers. Batches, changes to this node's
-//! interest and forwarded runs for it share one ordered queue, which its link ([`Peer`]) drains. The queue records only that a
-//! filter's interest changed. The link reads the current value when it dequeues the change, so the last update sent is always
-//! correct.
+//! Each subject filter has a bitmask of interested destinations, in which a peer has one bit, as a worker does. Everything sent
+//! to a peer (batches, changes to this node's interest, forwarded runs) shares one ordered queue, which its link ([`Peer`])
+//! drains. The queue records only that a filter's interest changed. The link reads the current value when it dequeues the
+//! change, so the last update sent is always correct.
 
 mod inbound;
 mod link;
@@ -231,7 +231,8 @@ impl Node {
         self.peers.up.load(Ordering::Relaxed).count_ones() as usize
     }
 
-    /// Returns the number of times that any link was opened. Messages may have been lost before each.
+    /// Returns the number of times that any peer link was opened. An increase means that messages between nodes may have been
+    /// lost.
     pub fn links_opened(&self) -> u64 {
         self.peers.links_opened.load(Ordering::Relaxed)
     }

@@ -129,7 +129,6 @@ impl PeerSlot {
         self.queue.send(item, bytes);
     }
 
-    /// Records progress in draining the queue.
     pub(super) fn touch(&self) {
         self.progress_at_ms.store(now_ms(), Ordering::Relaxed);
     }

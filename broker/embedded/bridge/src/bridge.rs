@@ -50,11 +50,11 @@ pub(crate) struct PeerState {
     pub(crate) tracker: RetainedTracker,
     pub(crate) snapshot_failures: SnapshotFailures,
     pub(crate) negotiation: Negotiation,
-    /// For the outbound and the inbound flow.
+    /// Messages suspected of making a broker close the connection, for the outbound and the inbound flow.
     pub(crate) suspects: (Suspects, Suspects),
     /// The peer's CONNACK reported no session, and the local session has not been adjusted yet.
     pub(crate) is_session_lost: bool,
-    /// When the last attempt succeeded, if it did.
+    /// The time at which the last connection attempt succeeded, or `None` if it failed.
     pub(crate) connected_at: Option<Instant>,
     /// A message probably caused the last disconnect.
     pub(crate) has_suspect: bool,
@@ -83,7 +83,7 @@ impl Bridge {
             .await
     }
 
-    /// The client ID of the snapshot connection.
+    /// Returns the client ID of the second, short-lived connection that reads the peer's retained messages.
     pub(crate) fn snapshot_id(&self) -> String {
         format!("{}.snapshot", self.peer_client_id)
     }

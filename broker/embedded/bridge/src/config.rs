@@ -43,7 +43,7 @@ pub struct BridgeConfig {
     pub bridge_flag: bool,
     /// Read the peer's retained values on a second connection.
     pub snapshot_connection: bool,
-    /// Do not rely on the peer to have kept the retained values that it acknowledged.
+    /// Resend local retained messages on every connection, for a peer that can lose acknowledged ones in a crash.
     pub resend_retained: bool,
     /// Maximum number of consecutive failed connection attempts; `None`: no limit.
     pub max_attempts: Option<u32>,

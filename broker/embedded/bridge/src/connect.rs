@@ -24,12 +24,13 @@ use crate::topics::{FlowDirection, is_filter};
 use crate::wire::{ConnAck, Packet, Step, code_name};
 use crate::writer::ConnectOptions;
 
-/// Timeout of each step.
+/// Timeout of each step of connection setup, such as CONNECT or SUBSCRIBE.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCAL_KEEP_ALIVE_S: u16 = 60;
 /// Maximum number of unacknowledged messages that each broker may send to the bridge.
 const WINDOW: u16 = 100;
-/// Mosquitto's default. With MQTT 3.1.1 it cannot announce it, and it acknowledges but discards QoS 2 messages beyond it.
+/// In-flight limit assumed for an MQTT 3.1.1 peer, which cannot announce its own. The value is Mosquitto's default; Mosquitto
+/// acknowledges but discards QoS 2 messages beyond it.
 const V3_WINDOW: u16 = 20;
 
 pub(crate) const LOCAL: &str = "this broker";
@@ -92,7 +93,7 @@ pub(crate) async fn connect(bridge: &Bridge, peer_state: &mut PeerState) -> Resu
     })
 }
 
-/// Deletes the bridge's local session, with its backlog, and its rows.
+/// Deletes the bridge's local session, including its backlog, and its persisted retained-message sync state.
 pub(crate) async fn delete_session(bridge: &Bridge) -> Result<()> {
     let (mut local, _) = with_timeout("CONNECT", connect_local(bridge, true)).await?;
     local.outbox.writer.disconnect();
@@ -193,7 +194,8 @@ async fn connect_peer(bridge: &Bridge, peer_state: &mut PeerState, window: u16) 
         && peer_state.negotiation.accepted != Some(guess)
         && let Ok((peer, ..)) = &mut outcome
     {
-        // The earlier attempts may have failed only because the peer was down.
+        // A reduced feature set was accepted, but earlier attempts may have failed only because the peer was down, so retry with
+        // all features.
         peer.outbox.writer.disconnect();
         with_timeout("DISCONNECT", peer.outbox.send_all()).await?;
         for dialect in [full, full, guess] {
@@ -248,7 +250,7 @@ async fn negotiate(
             config.version,
             with_timeout("connection attempt", open(config)).await?,
         );
-        // Set in advance, because a reload cancels the handshake.
+        // Assume that the session may be lost until a CONNACK arrives: a reload can cancel the handshake after CONNECT was sent.
         let may_be_lost = std::mem::replace(&mut peer_state.subscriptions.may_be_lost, true);
         let result = with_timeout("CONNECT", peer.handshake(options)).await;
         if matches!(result, Ok(_) | Err(BridgeError::Refused { .. })) {
@@ -280,7 +282,8 @@ async fn negotiate(
     }
 }
 
-/// Opens the snapshot connection. Unless `is_clean`, it has the bridge's session settings.
+/// Opens the second connection to the peer, which reads retained messages. Unless `is_clean`, it uses the bridge's clean-start
+/// and session-expiry settings.
 pub(crate) async fn connect_snapshot(bridge: &Bridge, is_clean: bool) -> Result<(Link, ConnAck)> {
     let config = &bridge.config;
     let mut options = ConnectOptions {

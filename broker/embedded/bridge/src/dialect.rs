@@ -1,5 +1,5 @@
-//! Finding a CONNECT that the peer accepts. MQTT 3.1.1 brokers often close the connection without a reason, and so does a load
-//! balancer without a backend.
+//! Finds the set of optional CONNECT features (a dialect) that the peer accepts. This takes trial and error: MQTT 3.1.1 brokers
+//! often close the connection without a reason, and so does a load balancer without a backend.
 
 use crate::config::{BridgeConfig, Version};
 

@@ -66,7 +66,8 @@ struct RunningBridge {
 }
 
 impl RunningBridge {
-    /// Stops the bridge, and returns its knowledge of the peer for a replacement bridge.
+    /// Stops the bridge, and returns its [`PeerState`] (subscriptions and retained values at the peer) for a replacement bridge
+    /// to reuse.
     async fn stop(mut self) -> PeerState {
         self.stop.send_replace(true);
         match tokio::time::timeout(STOP_TIMEOUT, &mut self.task).await {

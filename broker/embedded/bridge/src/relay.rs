@@ -1,7 +1,7 @@
 //! Relays packets between the two connections of a bridge.
 //!
-//! Subscribing and reconciling retained values are sequential procedures. They always wait through [`Relay::until`] or
-//! [`Relay::during`], which keep relaying packets in the meantime.
+//! Subscribing and reconciling retained values are sequential procedures. They always wait through [`Relay::relay_until`] or
+//! [`Relay::relay_during`], which keep relaying packets in the meantime.
 
 use std::future::pending;
 use std::mem::take;
@@ -30,7 +30,7 @@ use crate::writer::PacketWriter;
 /// Interval between checks of the keep-alives, and of whether this node should still run the bridge.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the snapshot connection may hold up outbound messages.
+/// Maximum time that outbound messages stay paused after connecting, while the peer's retained values are being read.
 const MAX_OPEN_DELAY: Duration = Duration::from_secs(2);
 
 /// The connection that a message arrived on.
@@ -47,7 +47,8 @@ pub(crate) struct Relay<'a> {
     pub(crate) via: &'a Via,
     pub(crate) local: Link,
     pub(crate) peer: Link,
-    /// The snapshot connection, between two probes.
+    /// The second connection to the peer, which reads retained messages, if it is being kept open for further single-topic
+    /// lookups.
     pub(crate) reader: Option<Reader>,
     pub(crate) outward: Flow,
     pub(crate) inward: Flow,
@@ -143,7 +144,7 @@ impl<'a> Relay<'a> {
         self.process().await
     }
 
-    /// Sets a deadline for [`Self::open`].
+    /// Schedules [`Self::start_outbound`] to run within [`MAX_OUTBOUND_PAUSE`].
     pub(crate) fn open_soon(&mut self) {
         self.open_at = Some(Instant::now() + MAX_OPEN_DELAY);
     }
@@ -193,7 +194,8 @@ impl<'a> Relay<'a> {
             .await
     }
 
-    /// Pings the peer, and returns how much of its window was in use when it answered.
+    /// Pings the peer, and returns the number of its QoS 1 and 2 messages that the bridge had not acknowledged when the PINGRESP
+    /// arrived.
     pub(crate) async fn measure_inflight(&mut self) -> Result<usize> {
         (self.inflight, self.inflight_ping) = (self.inward.outstanding(), self.peer.ping());
         self.until(|relay| relay.peer.inbox.pongs >= relay.inflight_ping)
@@ -485,7 +487,8 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Saves the state that the next connection needs, and disconnects gracefully unless a connection has failed.
+    /// Saves the state that the next connection needs, and disconnects. The peer gets a DISCONNECT only if no connection has
+    /// failed.
     pub(crate) async fn close(mut self, error: Option<&BridgeError>) {
         let is_outward = error.is_some_and(|error| error.may_be_refusal(PEER));
         self.peer_state.has_suspect = (is_outward && self.outward.blame())
@@ -510,7 +513,8 @@ impl<'a> Relay<'a> {
         if let Some(reader) = self.reader.take() {
             reader.close().await;
         }
-        // Each acknowledgement that still gets through avoids a duplicate.
+        // Flush pending acknowledgements on a best-effort basis: each one that gets through avoids a duplicate after
+        // reconnecting.
         let sending = async { tokio::join!(self.peer.outbox.send_all(), self.local.outbox.send_all()) };
         let _ = timeout(DISCONNECT_TIMEOUT, sending).await;
     }

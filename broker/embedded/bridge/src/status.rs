@@ -35,7 +35,7 @@ impl Counts {
         self.undeliverable.fetch_add(1, Ordering::Relaxed) == 0
     }
 
-    /// Returns whether a stall has begun.
+    /// Records whether the receiver is full. Returns true if it has just become so.
     pub(crate) fn set_stalled(&self, is_stalled: bool) -> bool {
         !self.is_stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled
     }
@@ -53,7 +53,7 @@ impl Counts {
     }
 }
 
-/// A snapshot of [`Counts`].
+/// A snapshot of [`FlowCounters`].
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct CountsSnapshot {
     /// Forwarded to the receiver.

@@ -57,7 +57,8 @@ impl Rule {
         )
     }
 
-    /// Shared subscriptions get no retained messages, and only some of the changes.
+    /// Whether the rule's retained values are reconciled. Those of a shared subscription are not, because it gets no retained
+    /// messages and only some of the changes.
     fn is_reconciled(&self) -> bool {
         self.topic.retain && self.share.is_empty()
     }

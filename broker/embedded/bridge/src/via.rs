@@ -12,9 +12,9 @@ const NAME: &str = "Bridge-Via";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Passed {
     Never,
-    /// Yes, under the same local topic, so both brokers have it.
+    /// The message passed before under the same local topic, so both brokers already have it.
     Unchanged,
-    /// Yes, in the same direction under another topic: a ring of bridges keeps renaming it.
+    /// The message passed before in the same direction under another topic: a ring of bridges keeps renaming it.
     Renamed,
 }
 
@@ -22,7 +22,8 @@ pub(crate) enum Passed {
 pub(crate) struct Via(pub(crate) String);
 
 impl Via {
-    /// Stamps a message, and removes the stamps that were copied from another one.
+    /// Adds this bridge's loop-detection property to a message, and removes those that were copied from a different message.
+    /// Returns whether the message has passed through this bridge before.
     pub(crate) fn stamp(&self, direction: FlowDirection, local_topic: &str, message: &mut Publish) -> Passed {
         let own = self.value(direction, local_topic, &message.payload);
         let properties = &mut message.properties.get_or_insert_default().user_properties;

@@ -185,7 +185,8 @@ pub(crate) fn code_name(code: u8) -> String {
         .map_or_else(|_| format!("code {code}"), |code| describe_code(&code, None))
 }
 
-/// Combines length and checksum; 0 only for empty input. Digests are persisted, so this must not change.
+/// Returns a 64-bit digest: the length in the upper half, and the CRC-32C in the lower. It is 0 only for empty input. Digests
+/// are persisted, so this must not change.
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
     (bytes.len() as u64) << 32 | u64::from(crc32c::crc32c(bytes))
 }

@@ -11,7 +11,8 @@ use crate::wire::{Ack, MAX_PACKET_BYTES, Publish, Step, qos};
 /// Protocol level bit that marks an MQTT 3.1.1 client as a bridge. The broker then does not echo its messages, and preserves
 /// retain flags.
 const BRIDGE_BIT: u8 = 0x80;
-/// Brokers assign packet IDs from 1 upwards, so these two rarely collide with an in-flight message.
+/// Packet IDs of the bridge's SUBSCRIBE and UNSUBSCRIBE. Brokers assign IDs from 1 upwards, so these rarely collide with an
+/// in-flight message.
 const SUBSCRIBE_ID: u16 = u16::MAX;
 const UNSUBSCRIBE_ID: u16 = u16::MAX - 1;
 

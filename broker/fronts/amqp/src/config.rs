@@ -47,7 +47,7 @@ impl Default for AmqpConfig {
             port: None,
             tls: None,
             max_connections: 0,
-            // As RabbitMQ.
+            // The same default as RabbitMQ's.
             max_channels: 2_047,
             max_frame_bytes: 128 << 10,
             max_message_bytes: 16 << 20,

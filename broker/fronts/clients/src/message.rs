@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
 const BUFFER_BYTES: usize = 8 << 20;
-/// While the process holds more than [`PROCESS_BYTES`] of received messages, buffers shrink to this.
+/// A buffer's size limit while the process holds more than [`PROCESS_SOFT_LIMIT_BYTES`] of received messages.
 const SMALL_BUFFER_BYTES: usize = 16 << 10;
 const PROCESS_BYTES: usize = 256 << 20;
 
@@ -22,7 +22,7 @@ pub fn held_bytes() -> usize {
     HELD_BYTES.load(Relaxed)
 }
 
-/// How many bytes of messages one buffer may hold now.
+/// Returns the number of message bytes that one buffer may currently hold.
 pub fn buffer_limit() -> usize {
     if held_bytes() > PROCESS_BYTES {
         SMALL_BUFFER_BYTES
@@ -44,7 +44,7 @@ pub struct Message {
     /// The protocol's own fields.
     pub properties: Map<String, Value>,
     pub payload: Bytes,
-    /// Set if the message must be settled.
+    /// The delivery tag, if the message must be acknowledged or rejected.
     pub tag: Option<u64>,
     /// The message's stream sequence, if it comes from a stream.
     pub sequence: Option<u64>,

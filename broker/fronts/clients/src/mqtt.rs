@@ -152,7 +152,7 @@ impl Client {
         subscription(1, filter, level, false).map(drop)
     }
 
-    /// With `retained`, a new subscription starts with the retained messages.
+    /// Subscribes to `filter` with QoS `level`. With `retained`, a new subscription first gets the retained messages.
     pub async fn subscribe(&mut self, filter: &str, level: u8, retained: bool) -> Result<()> {
         let packet = subscription(self.next_id(), filter, level, retained)?;
         self.write(&packet, true);

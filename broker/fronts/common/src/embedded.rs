@@ -27,17 +27,16 @@ impl Embedded {
         }
     }
 
-    /// Destinations deduplicate the following publishes by `id`, unless it is empty. No publish may be in flight.
+    /// Sets the ID by which destinations deduplicate the following publishes; an empty one disables that. No publish may be in
+    /// flight.
     pub fn set_message_id(&self, id: &[u8]) {
         *self.message_id.lock() = id.to_vec();
     }
 }
 
 impl ConnectionInfo {
-    /// As [`Principal::connect`]. An embedded client's own connection, if it has one, is counted instead of this one.
-    ///
-    /// # Errors
-    /// The account is at its limit.
+    /// Counts this connection against its account's limit, like [`Principal::connect`]. An in-process connection is exempt,
+    /// because the external connection that it serves, if any, is already counted.
     pub fn connect(&self, principal: Principal) -> Result<Connected, AuthError> {
         match self.embedded {
             Some(_) => Ok(principal.connect_exempt()),
@@ -45,7 +44,7 @@ impl ConnectionInfo {
         }
     }
 
-    /// See [`Embedded::set_message_id`]; empty for other clients.
+    /// Returns the deduplication ID set by [`Embedded::set_message_id`]. It is empty for a client that is not in-process.
     #[inline]
     pub fn message_id(&self) -> Vec<u8> {
         self.embedded

@@ -20,7 +20,8 @@ pub struct Endpoint<'a> {
     /// The listener's TLS settings.
     pub config: Option<&'a TlsConfig>,
     pub tls: Option<&'a TlsInfo>,
-    /// As in [`Credentials`].
+    /// Whether the client must present credentials even if anonymous access is allowed: it is remote, and the listener has no
+    /// explicitly configured host.
     pub refuses_anonymous: bool,
     /// The principal of an [embedded](crate::embedded) client, which needs no credentials.
     pub embedded: Option<&'a Principal>,
@@ -70,7 +71,7 @@ impl Endpoint<'_> {
             .is_some_and(|config| config.verify_and_map && config.applies_to(self.tls.is_some()))
     }
 
-    /// As [`Access::authenticate`], with the client certificate and the listener's rules.
+    /// Authenticates the client like [`Access::authenticate`], adding its certificate and the listener's rules to `credentials`.
     pub fn authenticate(&self, access: &Arc<Access>, label: &str, credentials: Credentials<'_>) -> Login {
         match self.embedded {
             Some(principal) => Login::Done(access.renew(principal)),
@@ -78,12 +79,13 @@ impl Endpoint<'_> {
         }
     }
 
-    /// As [`Access::implicit`].
+    /// Returns the principal that the client gets without presenting credentials, if any; see [`Access::implicit`].
     pub fn implicit(&self, access: &Access) -> Option<Principal> {
         access.implicit(&self.complete_credentials(&access.users(), Credentials::default()))
     }
 
-    /// As [`Access::recheck`]; a client certificate must also still be pinned, if any are.
+    /// Rechecks an open connection after a reload, like [`Access::recheck`]. If the listener pins certificates, the client's
+    /// must still be among them.
     ///
     /// # Errors
     /// The connection must be closed.

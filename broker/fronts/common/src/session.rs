@@ -118,7 +118,7 @@ pub trait Session: Sized + 'static {
     /// The initial encoder for deliveries.
     fn encoder() -> &'static dyn Encoder;
 
-    /// The prefix of the connection ID in log lines.
+    /// Returns the prefix of the connection ID in log lines, such as `aid` for AMQP.
     fn kind(is_websocket: bool) -> &'static str;
 
     /// The client's identity for log lines; empty until it is authenticated.
@@ -161,7 +161,8 @@ pub trait Session: Sized + 'static {
     /// Called when a message that this connection published with a reply subject had no subscribers.
     fn no_responders(_connection: &Connection<Self>, _conn: &Rc<Conn>, _subject: &[u8], _reply: &[u8]) {}
 
-    /// As [`ConnIo::pick`](mainstem_core::ConnIo::pick).
+    /// Chooses which messages of a run this connection gets, or writes them to `out` itself; see
+    /// [`ConnIo::select`](mainstem_core::ConnIo::select).
     fn pick(
         _connection: &Connection<Self>,
         _run: &Run<'_>,
@@ -176,7 +177,7 @@ pub trait Session: Sized + 'static {
     #[inline]
     fn sent(_connection: &Connection<Self>, _slices: &[IoSlice<'_>], _count: usize) {}
 
-    /// Like [`sent`](Self::sent), but called only if trace logging is enabled.
+    /// Like [`on_sent`](Self::on_sent), but called only if trace logging is enabled.
     fn trace_sent(_connection: &Connection<Self>, _slices: &[IoSlice<'_>], _count: usize) {}
 
     /// Called when a subscription ends, if trace logging is enabled.

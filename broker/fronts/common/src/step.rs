@@ -41,7 +41,8 @@ impl<S: Session> Connection<S> {
             let mut session = self.session.borrow_mut();
             let slot = slot(&mut session);
             let Some(step) = slot else {
-                // The code that clears the condition wakes the connection.
+                // There is no step, so the session is paused for another reason. The code that ends that pause wakes the
+                // connection.
                 return if session.is_paused() {
                     Poll::Pending
                 } else {

@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 /// The default content type of `curl -d`.
 const FORM: &str = "application/x-www-form-urlencoded";
 pub(crate) const HEADER_PREFIX: &str = "x-header-";
-/// Size limit of a JSON body. These are only declarations and lists of handles.
+/// Size limit of a JSON request body. It is small because such bodies hold only declarations and lists of handles.
 const MAX_JSON_BYTES: usize = 256 << 10;
 
 pub(crate) struct Call {
@@ -88,7 +88,7 @@ impl Call {
             .transpose()
     }
 
-    /// An empty body counts as `{}`.
+    /// Parses the body as JSON, charging it to the memory budget. An empty body counts as `{}`.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
         if self.body.is_empty() {
             return Ok(front_http_common::json(b"{}")?);
@@ -170,7 +170,7 @@ fn utf8<'a>(name: &str, value: &'a [u8]) -> Result<&'a str> {
     std::str::from_utf8(value).map_err(|_| Error::invalid(format!("header {name:?} is not UTF-8")))
 }
 
-/// Reads a parameter such as `500ms` or `2m`. A bare number is seconds.
+/// Parses a duration parameter such as `500ms` or `2m`, up to `limit`. A bare number is seconds.
 pub(crate) fn duration(name: &str, text: Option<&str>, limit: Duration) -> Result<Option<Duration>> {
     let Some(text) = text else { return Ok(None) };
     let parsed = text

@@ -28,7 +28,7 @@ struct Gateway {
 }
 
 impl Gateway {
-    /// 0 on a node without streams.
+    /// Returns this node's ID, or 0 if streams are disabled on it.
     fn node_id(&self) -> u64 {
         self.clients
             .streams

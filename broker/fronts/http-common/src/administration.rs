@@ -189,7 +189,8 @@ async fn serve(
     let actor_of =
         |caller: &Caller| Actor::new(&front.access, caller.principal.clone(), entry.via, entry.address);
     let actor = actor_of(&caller)?;
-    // The audit log stores only entries with an account, so users without a role cannot displace any.
+    // Set the account only after the role check: the audit log stores only entries with an account, so users without a role
+    // cannot displace stored entries.
     entry.account.clone_from(&caller.principal.account().name);
     if head.extensions.get::<LoggedIn>().is_some() {
         check_csrf(&head)?;
@@ -224,7 +225,7 @@ async fn serve(
         return dispatch(app, caller, request).await;
     }
 
-    // A change runs to its end even if the client disconnects.
+    // Run a modifying request in its own task, so that it completes even if the client disconnects.
     let permit = Arc::clone(&front.changes)
         .acquire_owned()
         .await
@@ -252,7 +253,7 @@ fn unauthorized_config(config: &HttpConfig) -> HttpConfig {
     }
 }
 
-/// An `Authorization` header or a mapped certificate takes precedence over a session.
+/// Authenticates the request. An `Authorization` header or a mapped certificate takes precedence over a session cookie.
 async fn authenticate(
     client: &Client,
     config: &HttpConfig,

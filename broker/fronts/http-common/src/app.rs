@@ -35,7 +35,7 @@ pub struct App {
     pub sessions: Option<Arc<dyn Sessions>>,
 }
 
-/// An error that [`App::error`] renders.
+/// An error that [`App::render_error`] renders.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Rejection {

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::app::Rejection;
 use crate::config::HttpConfig;
 
-/// Bytes that stay charged until their last reference is dropped.
+/// Bytes that count against the memory budget until their last reference is dropped.
 struct Charged {
     bytes: Bytes,
     _charge: Charge,
@@ -66,7 +66,7 @@ pub(crate) async fn read(
             let Some(chunk) = poll_fn(|cx| poll_chunk(&mut body, charge, cx)).await? else {
                 return Ok(buffer.into());
             };
-            // An announced length is trusted only in proportion to what has arrived.
+            // Reserve at most 16 times the chunk's size, so that a false `Content-Length` cannot force a large allocation.
             buffer.reserve(announced.min(16 * chunk.len()));
             buffer.extend_from_slice(&chunk);
             charge.set(buffer.len());

@@ -96,7 +96,7 @@ impl Caller {
         }
     }
 
-    /// Whether another node received the request.
+    /// Whether another node received the request from the client and forwarded it here.
     pub fn is_forwarded(&self) -> bool {
         self.is_forwarded
     }

@@ -29,7 +29,7 @@ impl Api {
         matches!(self, Self::Console | Self::Management)
     }
 
-    /// The configuration section, metric label and connection type.
+    /// Returns the API's short name, which is its configuration section, metric label and connection type.
     pub fn section(self) -> &'static str {
         match self {
             Self::Gateway => "http",
@@ -66,9 +66,9 @@ impl Api {
 pub struct HttpConfig {
     pub api: Api,
     pub enabled: bool,
-    /// `None`: all interfaces, or loopback while anonymous clients are admitted.
+    /// Bind address. `None` means all interfaces, or loopback while anonymous clients are admitted.
     pub host: Option<String>,
-    /// `None`: the default port, if it is free.
+    /// Listening port. `None` means the default port, if it is free.
     pub port: Option<u16>,
     pub tls: Option<TlsConfig>,
     /// 0: no limit.

@@ -41,7 +41,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How long a closing connection waits for a first request that is still in transit, or to write a final status.
 const FINAL_IO_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long a request that consumes nothing may run before its half-closed connection is probed.
+/// How long a request that consumes no messages may run on a half-closed connection before a probe write checks whether the
+/// client is still there.
 const PROBE_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) fn spawn(front: &Arc<Front>, mut accepted: Accepted<()>) {
@@ -297,7 +298,8 @@ pub(crate) async fn buffer(
     }
     if !body.is_end_stream() && !(app.streams_body)(head) {
         let bytes = body::read(body, config, charge).await?;
-        // The other APIs parse into bounded types, or charge for their unbounded parts themselves.
+        // Only administration APIs are charged here for parsed JSON. The others parse into bounded types, or charge for their
+        // unbounded parts themselves.
         if config.api.is_administrative() {
             charge_json(charge, &bytes)?;
         }

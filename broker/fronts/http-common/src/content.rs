@@ -54,7 +54,7 @@ fn rank(range: &str, offer: &str) -> Option<(u8, u16)> {
 /// # Errors
 /// 400 if the body is malformed or nested too deeply, 422 if it has the wrong shape.
 pub fn json<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Rejection> {
-    // serde_json's own limit does not cover raw or ignored values.
+    // Check the nesting depth first: serde_json's own limit does not cover raw or ignored values.
     JsonScanner::default().scan(body)?;
     serde_json::from_slice(body).map_err(|error| match serde_json::from_slice::<IgnoredAny>(body) {
         Ok(_) => Rejection::new(

@@ -80,7 +80,7 @@ impl Client {
         if !connected.as_ref().is_some_and(is_same) {
             *connected = None;
             self.registration.identify(&principal, config.api.section());
-            // An account that is at its connection limit must stay manageable.
+            // Administration APIs are exempt from the connection limit, so that an account at its limit stays manageable.
             *connected = Some(match config.api.is_administrative() {
                 true => principal.clone().connect_exempt(),
                 false => principal.clone().connect()?,
@@ -113,7 +113,7 @@ impl Client {
     }
 }
 
-/// The user and password. A bearer token is a password without a user.
+/// Parses an `Authorization` header into user and password. A bearer token is a password without a user.
 fn credentials(header: &[u8]) -> Option<(String, String)> {
     let (scheme, value) = str::from_utf8(header).ok()?.split_once(' ')?;
     let pair = match scheme.to_ascii_lowercase().as_str() {

@@ -15,7 +15,7 @@ use mainstem_net::upgrade::Origin;
 use crate::app::Rejection;
 use crate::config::{Api, HttpConfig};
 
-/// Names that public DNS cannot serve.
+/// Host name patterns that public DNS cannot serve, and that therefore cannot be used for DNS rebinding.
 const PRIVATE_HOSTS: [&str; 4] = ["*.localhost", "*.internal", "*.svc", "*.cluster.local"];
 
 fn text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {

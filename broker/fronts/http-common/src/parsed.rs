@@ -2,14 +2,14 @@
 
 use mainstem_core::budget::{Charge, ChargeError};
 
-/// A nonempty object allocates at least one B-tree node.
+/// Estimated size of a nonempty JSON object, which allocates at least one B-tree node.
 const OBJECT_BYTES: usize = 640;
 const ARRAY_BYTES: usize = 128;
 /// Estimated size of an element, key or member value, assuming a half-full container.
 const VALUE_BYTES: usize = 64;
 /// Multiplier for the copies and conversions that handlers make of parsed values.
 const COPIES: usize = 2;
-/// Smaller trees are not charged, so that only `max_body` limits a body that is mostly text.
+/// Parsed JSON up to this size is not charged, so that only `max_body` limits a body that is mostly text.
 const FREE_BYTES: usize = 64 << 10;
 
 /// Sets `charge` to cover `text` and the `serde_json::Value` that will be parsed from it.

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// The first byte of every response.
+/// The first byte of every response (`HTTP/1.1 ...`), sent early to test whether a half-closed client is still connected.
 const PROBE: &[u8] = b"H";
 
 /// A shared handle to the connection. All clones must stay in the connection's task, because the socket wakes only one task.

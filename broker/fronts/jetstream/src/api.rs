@@ -31,7 +31,7 @@ const DIRECT_BATCH: usize = 64;
 pub(crate) struct Request {
     pub(crate) account: Arc<Account>,
     pub(crate) source: Source,
-    /// For the audit advisory. Known only on the node that the client is connected to.
+    /// The client's user name, for the audit advisory. Known only on the node that the client is connected to.
     pub(crate) user: Option<Box<str>>,
     /// The user to record as the owner of a consumer that this request creates.
     pub(crate) owner: Option<Box<str>>,

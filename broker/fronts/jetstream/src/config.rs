@@ -15,7 +15,7 @@ pub struct JetStreamConfig {
     /// Refuses requests with unknown fields. nats-server's default is true.
     pub strict: bool,
     pub accounts: EnabledAccounts,
-    /// Reported by monitoring.
+    /// The storage directory, as reported by monitoring.
     pub store_dir: PathBuf,
     /// Maximum total size of memory streams.
     pub max_memory_bytes: u64,

@@ -26,17 +26,18 @@ struct Cluster {
     peers: Weak<dyn Peers>,
 }
 
-/// The NATS frontend's dealings with other nodes.
+/// The NATS frontend's cluster functions that JetStream calls.
 pub trait Peers: Send + Sync {
     /// The time of the last traffic from each node, by node ID.
     fn last_activity(&self) -> Vec<(String, SystemTime)>;
 
-    /// Handles requests on [`TRACE_CHANNEL`](super::TRACE_CHANNEL). A node has one receiver for all channels, which is JetStream's.
+    /// Handles a message trace request from another node, on [`TRACE_CHANNEL`](super::TRACE_CHANNEL). It passes through
+    /// JetStream, because a node has one receiver for all forwarding channels and JetStream owns it.
     fn trace(self: Arc<Self>, source: Source, run: &Run<'_>);
 }
 
 impl FrontContext {
-    /// The names cannot change while the process runs.
+    /// Creates the context. The server ID, server name and system account cannot change while the process runs.
     pub fn new(
         node: &Arc<Node>,
         access: &Arc<Access>,

@@ -218,7 +218,8 @@ fn parse_request(request: &Request) -> Result<MessageGet, Refusal> {
         .map_err(|_| Refusal::Status(408, "Malformed Request"))
 }
 
-/// Gets the last message of the subject in the API subject. The body may only set options, not select a message.
+/// Serves `DIRECT.GET.<stream>.<subject>`: returns the last message on `subject`. The body may only set options, not select a
+/// message.
 async fn get_last(
     streams: &Streams,
     stream: &str,

@@ -133,7 +133,7 @@ impl ApiError {
         }
     }
 
-    /// No other node can take over.
+    /// Error for a request that needs another node to take over, when none can.
     pub(crate) fn no_peers(reason: impl Into<String>) -> Self {
         Self::new(400, 10005, reason)
     }

@@ -103,7 +103,7 @@ impl StreamEvents for JetStream {
         self.front.access.generation()
     }
 
-    /// This frontend's tickets are the publishes' reply subjects.
+    /// Sends a PubAck for each publish outcome. For this frontend, an outcome's `ticket` is the publish's reply subject.
     fn published(&self, _front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         let mut pub_acks = PubAckWriter::new(&self.account(account));
         let domain = self.config.domain.as_deref();
@@ -281,7 +281,7 @@ impl PubAckWriter {
         };
         // Strings and numbers always serialize.
         self.json = serde_json::to_vec(&refused).unwrap_or_default();
-        // As in nats-server, the limits on open batches have no status line.
+        // As in nats-server, errors for too many open batches (10210, 10211) get no 429 status header.
         let busy = error.code == 429 && !matches!(error.err_code, 10210 | 10211);
         let headers: &[u8] = if busy {
             b"NATS/1.0 429 Too Many Requests\r\n\r\n"

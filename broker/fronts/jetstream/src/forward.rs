@@ -23,7 +23,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const VERSION: u8 = mainstem_streams::Service::JetStream as u8;
 const REQUIRES_NEWER_API: u8 = 1;
 const ENABLED: u8 = 2;
-/// A user follows the subject: the owner to record, or the reader if it has deny rules. Requires format 4.
+/// Flag: a user name follows the subject. It is the owner to record, or the reading user if that user has deny rules. Requires
+/// format 4.
 const HAS_OWNER: u8 = 4;
 
 /// Handles a request here or on the leader. Retries it if it had no effect because of a leader change.
@@ -104,7 +105,8 @@ pub(crate) async fn handle_forwarded(jetstream: Arc<JetStream>, encoded_request:
         }
     };
     let streams = jetstream.streams()?;
-    // The sender may learn of the stream, or of this node's leadership, before this node does. `leader` waits to catch up.
+    // The sender may learn of the stream, or of this node's leadership, before this node does. `remote_leader` waits to catch
+    // up.
     if !matches!(leader(&streams, &request).await, Ok(None)) {
         return None;
     }

@@ -114,7 +114,8 @@ pub(super) fn may_pull(
             .is_none_or(|config| may_share(principal, stream, &config, catalog))
 }
 
-/// Whether a message withheld from one reader can be lost to the others, because the consumer does not redeliver indefinitely.
+/// Whether a message that is withheld from one user for lack of permission can be lost to the consumer's other users, because
+/// the consumer does not redeliver indefinitely.
 pub(super) fn loses_withheld(stream: &str, config: &ConsumerConfig) -> bool {
     !is_managed(stream) && (config.ack_policy != AckPolicy::Explicit || config.max_deliver > 0)
 }
@@ -202,7 +203,8 @@ fn may_access_messages(
     let may_consume = |config: &ConsumerConfig| may_read(&config.filters().collect::<Vec<_>>());
     // A request that does not parse is let through, so that the API reports the error.
     match op {
-        // This node cannot tell whether the update removes a denied subject.
+        // Without streams, this node cannot see the old configuration, so it cannot tell whether the update removes a denied
+        // subject.
         Op::StreamUpdate { .. } if !catalog.has_streams() && !may_read(&[]) => false,
         Op::StreamCreate { .. } | Op::StreamUpdate { .. } => {
             let config = json::read::<json::stream::StreamConfig>(payload, false).ok();
@@ -237,7 +239,8 @@ fn may_access_messages(
         Op::DirectGetLast { subject, .. } => may_read(&[subject]),
         Op::MessageGet { .. } | Op::DirectGet { .. } => {
             let get: MessageGet = json::read(payload, false).unwrap_or_default();
-            // These select by position, whatever else the request says.
+            // A get by sequence, time or batch without `next_by_subj` can return any subject, so its other filters do not
+            // restrict it.
             let is_unfiltered =
                 get.next_by_subj.is_empty() && (get.seq > 0 || get.start_time.is_some() || get.batch > 0);
             let filters = get
@@ -285,7 +288,7 @@ fn may_use_managed(principal: &Principal, stream: &str, only_reads: bool) -> boo
     }
 }
 
-/// Whether the user may read what the stream is to copy. Each message is checked again when it is copied.
+/// Whether the user may read the streams that this stream mirrors or sources. Each message is checked again when it is copied.
 pub(super) fn may_source(
     principal: &Principal,
     new: &StreamConfig,

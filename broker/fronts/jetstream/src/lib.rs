@@ -300,7 +300,7 @@ impl JetStream {
 /// Whether the subject starts with `$JS.<domain>.API.` rather than `$JS.ACK.` or `$JS.FC.`.
 fn is_domain_api_subject(subject: &[u8]) -> bool {
     let mut tokens = mainstem_core::subject::tokens(subject).skip(1);
-    // A stream may be named `API`.
+    // Rule out ack subjects first: the token after `ACK` or `FC` is a stream name, which may be `API`.
     let is_ack = matches!(tokens.next(), Some(b"ACK" | b"FC"));
     !is_ack && tokens.next() == Some(b"API")
 }

@@ -50,9 +50,10 @@ pub(super) fn authorize_push(
     Ok(readers)
 }
 
-/// Whether the consumer or stream needs an owner, and all nodes support owners.
+/// Whether the requesting user should be recorded as the owner of the consumer or stream: it needs an owner, and all nodes
+/// support owners.
 pub(super) async fn should_record(jetstream: &JetStream, request: &Request) -> bool {
-    // Such a stream needs format 5, so a node that is too old for owners could not serve the request anyway.
+    // A stream that needs an owner also needs format 5, so there is no need to check that the nodes support owners.
     if json::read::<json::stream::StreamConfig>(&request.body, false)
         .is_ok_and(|config| StreamConfig::from(config).needs_owner())
     {

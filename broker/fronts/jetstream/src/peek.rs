@@ -1,11 +1,11 @@
-//! The requests of `mainstem queue get`: a queue's ready messages, which stay untouched.
+//! Serves `mainstem queue get`, which lists a queue's ready messages without consuming them.
 //!
 //! A peek is sent as a pull request, so it needs the same permissions and reaches the leader through nodes of any version. Its
-//! `batch` is an object, which a leader without this module refuses with status 400 instead of delivering messages:
-//! `{"batch": {"peek": 10, "from": [0, 0]}}`.
+//! `batch` is an object, which a leader without this module refuses with status 400 instead of delivering messages: `{"batch":
+//! {"peek": 10, "from": [0, 0]}}`.
 //!
-//! Each message is sent as JSON under its stored subject, so the core applies deny rules as it does to a delivery. A status ends the
-//! page: 204 with the next `from` as its payload, 404 at the end of the queue, or 503 if the request should be repeated.
+//! Each message is sent as JSON under its stored subject, so the core applies deny rules as it does to a delivery. A status ends
+//! the page: 204 with the next `from` as its payload, 404 at the end of the queue, or 503 if the request should be repeated.
 
 use std::sync::Arc;
 

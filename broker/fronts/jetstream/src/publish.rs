@@ -92,7 +92,7 @@ pub(super) fn conditions(block: &[u8], allowed: AllowedHeaders) -> Result<Condit
     Ok(conditions)
 }
 
-/// Headers already seen, where [`Conditions`] does not record that.
+/// Tracks which headers have been seen, for those whose presence [`Conditions`] does not record.
 #[derive(Default)]
 struct SeenHeaders {
     expected_subject: bool,

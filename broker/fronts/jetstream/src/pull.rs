@@ -31,7 +31,7 @@ pub(crate) fn parse(body: &[u8], reply: Bytes) -> Result<PullRequest, String> {
     })
 }
 
-/// The inverse of [`parse`].
+/// Encodes a pull request body; the inverse of [`parse`].
 pub(crate) fn write(request: &PullRequest) -> String {
     let PullRequest {
         batch,

@@ -226,7 +226,8 @@ pub(super) fn authorize(
         send_refusal(jetstream, &account, &to.subject);
         return None;
     }
-    // Otherwise the core withholds a denied message, and the consumer redelivers it.
+    // If the consumer redelivers indefinitely, no read check is needed here: the core withholds a denied message, and the
+    // consumer redelivers it.
     Some(if guard::loses_withheld(stream, config) {
         Reader::new(&principal)
     } else {

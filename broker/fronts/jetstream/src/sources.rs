@@ -149,8 +149,8 @@ impl JetStream {
             .collect()
     }
 
-    /// Rewrites a direct get to address a mirror if the stream is deleted or has lost its quorum. Until then, reads are never
-    /// stale.
+    /// Rewrites a direct get to address a mirror if the stream is deleted or has lost its quorum. Otherwise the stream itself
+    /// serves the get, so that it never returns a mirror's stale data.
     pub(super) fn redirect_to_mirror(&self, account: &str, op: &Op<'_>) -> Option<String> {
         let (name, dot, subject) = match *op {
             Op::DirectGet { stream } => (stream, "", ""),

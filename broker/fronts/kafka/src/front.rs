@@ -30,14 +30,14 @@ pub struct Front {
     pub(crate) counts: Counts,
     pub connections: Arc<Registry>,
     pub(crate) brokers: Brokers,
-    /// The node's zone.
+    /// The node's zone, advertised as the broker's rack.
     pub(crate) rack: Option<String>,
     topics: ArcSwapOption<Topics>,
     /// The topic service's background tasks.
     tasks: Mutex<JoinSet<()>>,
     /// Bound addresses, indexed by [`Listener`].
     listening: [ArcSwap<ListenAddrs>; 2],
-    /// Also signals each reload of the configuration.
+    /// Set to true on shutdown. Receivers are also notified on each configuration reload.
     pub(crate) stopping: watch::Sender<bool>,
 }
 
@@ -90,14 +90,16 @@ impl Front {
         self.listening[listener as usize].store(Arc::new(listening));
     }
 
-    /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published).
+    /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published): passes publish outcomes to the topic
+    /// service.
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         if let Some(topics) = &*self.topics.load() {
             topics.published(outcomes);
         }
     }
 
-    /// Implements [`StreamEvents::unpack`](mainstem_streams::StreamEvents::unpack).
+    /// Implements [`StreamEvents::unpack`](mainstem_streams::StreamEvents::unpack): visits a Kafka batch's records as native
+    /// messages, and counts the unreadable ones.
     pub fn unpack(
         &self,
         batch: &Batch<'_>,
@@ -110,7 +112,7 @@ impl Front {
         );
     }
 
-    /// Implements [`StreamEvents::try_unpack`](mainstem_streams::StreamEvents::try_unpack).
+    /// Implements [`StreamEvents::try_unpack`](mainstem_streams::StreamEvents::try_unpack), and counts the unreadable records.
     pub fn try_unpack(
         &self,
         batch: &Batch<'_>,

@@ -29,7 +29,7 @@ pub struct MqttConfig {
     pub max_queued: usize,
     /// Maximum backlog of QoS 1 and 2 messages for an offline session. The oldest are dropped first. 0 means unlimited.
     pub max_session_messages: u64,
-    /// The same limit in bytes, as streams count them.
+    /// Like `max_session_messages`, but in bytes, as streams count them.
     pub max_session_bytes: u64,
     /// Number of topic aliases that a client may use.
     pub max_topic_aliases: u16,

@@ -88,10 +88,11 @@ impl Close for CloseReason {
 
     fn input_drain(&self) -> InputDrain {
         match self {
-            // TLS and WebSocket can report the end together with packets that have to wait.
+            // Handle the remaining input even across pauses: TLS and WebSocket can report the end of input together with packets
+            // that cannot be handled yet.
             Self::Ended(CommonClose::Write(_) | CommonClose::Closed) => InputDrain::AcrossPauses,
             Self::WithCode { text, .. } if text == HANDED_OVER => InputDrain::AcrossPauses,
-            // The next connection waits for this one's end.
+            // Do not wait out a pause: the connection that takes over is waiting for this one to end.
             reason if *reason == Self::code(ReasonCode::SESSION_TAKEN_OVER) => InputDrain::UntilPaused,
             _ => InputDrain::Discard,
         }

@@ -117,7 +117,8 @@ impl CloseReason {
 
 impl From<Exhausted> for CloseReason {
     fn from(_: Exhausted) -> Self {
-        // Clients reconnect after this error, but stop for good after an unknown one.
+        // Report exhausted memory as a stale connection: clients reconnect after that error, but stop for good after an unknown
+        // one.
         Self::StaleConnection
     }
 }

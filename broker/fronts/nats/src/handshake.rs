@@ -49,7 +49,7 @@ impl Greeter for NatsGreeter {
     }
 }
 
-/// Eleven random bytes in base64, as in nats-server.
+/// Generates a nonce: eleven random bytes in base64, as in nats-server.
 pub fn nonce() -> String {
     let bytes: [u8; 11] = rand::random();
     URL_SAFE_NO_PAD.encode(bytes)

@@ -44,7 +44,7 @@ impl InspectSession for Session {
         CloseReason::Kicked
     }
 
-    /// The same numbers as in `/connz`.
+    /// Returns the connection's traffic counters, as `/connz` reports them.
     fn traffic(pair: &Pair<Self>) -> Traffic {
         pair.conn.traffic()
     }

@@ -253,7 +253,7 @@ fn publish<'a>(
     send(connection, conn, publisher, flags, message);
 }
 
-/// Sends a message whose headers need tags, or whose subject carries a correlation ID.
+/// Publishes a message whose headers must be converted to the internal tagged form, or whose subject carries a correlation ID.
 #[cold]
 fn send_converted(connection: &Connection, conn: &Rc<Conn>, flags: &SessionFlags, message: Publish<'_>) {
     let (headers, payload) = message.body.split_at(message.header_len);

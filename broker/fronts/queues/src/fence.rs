@@ -5,8 +5,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use mainstem_streams::Leadership;
 
-/// Longer than any message is in flight between nodes. The fence must expire because terms restart when an in-memory group loses
-/// its state.
+/// How long deliveries from an earlier term are rejected: longer than any message is in flight between nodes. The fence must
+/// expire because terms restart when an in-memory group loses its state.
 const FENCE_DURATION: Duration = Duration::from_secs(60);
 const CLOCK_SKEW: Duration = Duration::from_secs(1);
 
@@ -15,8 +15,8 @@ const CLOCK_SKEW: Duration = Duration::from_secs(1);
 pub(crate) struct Fence(Option<(Leadership, Instant)>);
 
 impl Fence {
-    /// A former leader has no message that was published after its successor appeared, so a lower term that delivers one
-    /// belongs to a group that has restarted.
+    /// Lifts the fence if the Raft group has restarted its terms. A former leader cannot have a message that was published after
+    /// its successor appeared, so a lower term that delivers such a message proves a restart.
     pub(crate) fn detect_restart(&mut self, lead: Leadership, timestamp_ns: u64) {
         let age = || {
             (UNIX_EPOCH + Duration::from_nanos(timestamp_ns))

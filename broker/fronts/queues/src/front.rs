@@ -75,7 +75,7 @@ impl<P: Protocol> Front<P> {
         })
     }
 
-    /// The owner ID in the exclusive queues of a connection.
+    /// Returns the ID that marks a connection as the owner of its exclusive queues.
     pub fn owner(&self, conn: &Conn) -> Box<str> {
         format!("{:016x}.{}", self.process_id, conn.id()).into()
     }

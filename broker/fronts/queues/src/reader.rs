@@ -24,8 +24,9 @@ const PULL_REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 const PULL_OVERLAP: Duration = Duration::from_secs(1);
 /// Interval for renewing the claims on unacknowledged messages, well within the consumer's acknowledgement timeout.
 const CLAIM_RENEWAL_INTERVAL: Duration = Duration::from_secs(300);
-/// Requeues a delivery that is stale or surplus after a leader change. It counts as delivered although the client did not get
-/// it: the message may be duplicated or reordered, which only a redelivery may be.
+/// The acknowledgement that requeues a delivery that is stale or surplus after a leader change. It raises the delivery count
+/// although the client never got the message, because the message may now be duplicated or reordered, and only redeliveries are
+/// allowed to be.
 const REQUEUE_STALE: AckKind = AckKind::Nak { delay_ns: 0 };
 
 pub struct Reader {
@@ -36,7 +37,7 @@ pub struct Reader {
     inbox: Bytes,
     /// Maximum unacknowledged messages.
     prefetch: u32,
-    /// The highest prefetch so far: an earlier request may still be served.
+    /// The highest prefetch so far, since a pull request made under an earlier, higher prefetch may still be served.
     max_prefetch: u32,
     is_withdrawn: bool,
     /// The client's buffer is full. Deliveries are requeued until the next pull request, which keeps their order.
@@ -67,7 +68,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// The caller must already be subscribed to `inbox`.
+    /// Creates a reader. The caller must already be subscribed to `inbox`.
     pub(crate) fn new(
         backend: &Backend,
         declaration: QueueDeclaration,
@@ -122,7 +123,8 @@ impl Reader {
         &self.stream
     }
 
-    /// Checks this node's metadata, because a deleted queue notifies only the readers that have a pending request.
+    /// Whether the queue is deleted, according to this node's metadata. Polling is needed because a deleted queue notifies only
+    /// the readers that have a pending request.
     pub(crate) fn is_queue_deleted(&self, streams: &Streams) -> bool {
         streams.by_id(self.stream.id()).is_none()
     }
@@ -233,8 +235,8 @@ impl Reader {
     /// Sends the acknowledgements for withheld deliveries.
     pub(crate) fn ack_withheld(&mut self, streams: &Streams) {
         for (delivery_id, kind) in std::mem::take(&mut self.withheld) {
-            // The next delivery has the same count, so the reply subject identifies the owner of this one. No confirmation uses
-            // the number 0.
+            // An `Unseen` acknowledgement does not raise the delivery count, so the leader needs the reply subject to tell which
+            // reader it comes from. The suffix `.0` is safe because no confirmation uses the number 0.
             let owner = (kind == AckKind::Unseen).then(|| [&self.inbox[..], b".0"].concat().into());
             self.send_ack(streams, delivery_id, kind, owner);
         }
@@ -370,8 +372,8 @@ impl Reader {
         self.requested_at.elapsed() >= PULL_REPEAT_INTERVAL
     }
 
-    /// Call it twice a second. Claims the client's messages with the current leader, and returns whether a new pull request is
-    /// needed.
+    /// Claims the client's unacknowledged messages with the current leader, and returns whether a new pull request is needed.
+    /// Call it twice a second.
     pub(crate) fn sync_with_leader(&mut self, streams: &Streams) -> bool {
         if self.is_stream_queue() {
             return false;

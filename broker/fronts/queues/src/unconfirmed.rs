@@ -16,7 +16,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An acknowledgement that awaits confirmation.
 struct PendingAck {
-    /// The client frame that waits for the confirmation.
+    /// The number of the client frame that waits for the confirmation.
     frame: u64,
     stream: StreamRef,
     delivery_id: DeliveryId,

@@ -1,4 +1,5 @@
-//! The STOMP part of the shared [`front_queues::Front`]: ports, further state, and close reasons for a reload or shutdown.
+//! STOMP-specific parts of the shared [`front_queues::Front`]: listener ports, extra state, and close reasons for a reload or
+//! shutdown.
 
 use std::rc::Rc;
 

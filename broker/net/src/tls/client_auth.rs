@@ -113,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    // Made by `openssl x509 -req`, without and with extensions.
+    // Sample certificates generated with `openssl x509 -req`, with and without extensions.
     const AUTHORITY: &str = include_str!("samples/authority.pem");
     const VERSION_1: &str = include_str!("samples/version-1.pem");
     const RSA_1024: &str = include_str!("samples/rsa-1024.pem");
@@ -155,7 +155,7 @@ mod tests {
         let sha_1 = refusal(der(SHA_1), &der(SHA_1));
         assert!(sha_1.contains("SHA-1") && sha_1.contains("-sha256"), "{sha_1}");
 
-        // Its chain is valid; only its handshake signature is rejected.
+        // This certificate's chain is valid; only its handshake signature is rejected.
         let small = explain_error(&der(RSA_1024), CertificateError::BadSignature.into());
         assert!(reason(&small).contains("this one has 1024"), "{small}");
     }

@@ -93,7 +93,7 @@ pub(super) fn certificates(role: Role, path: &Path) -> Result<Vec<CertificateDer
     }
 }
 
-/// Certificates that do not parse are skipped, as Go does; a file without any usable one is an error.
+/// Loads CA certificates. Unparsable ones are skipped, as in Go; a file without a usable one is an error.
 pub(super) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     let (added, _) = roots.add_parsable_certificates(certificates(Role::Authority, path)?);

@@ -203,7 +203,7 @@ fn client_verifier(
     client_auth::verifier(provider, roots).map(Some)
 }
 
-/// Version of a finished handshake as nats-server shows it: "1.2", "1.3".
+/// Returns the negotiated TLS version as nats-server shows it: "1.2" or "1.3".
 pub(crate) fn version_name(connection: &ServerConnection) -> &'static str {
     match connection.protocol_version() {
         Some(rustls::ProtocolVersion::TLSv1_2) => "1.2",

@@ -18,7 +18,8 @@ use super::{Role, TlsError, files, parse};
 /// Intermediate certificates that are considered for a version 1 certificate.
 const MAX_INTERMEDIATES: usize = 6;
 
-/// Reads the files of a client. Without `ca_file`, only WebPKI verification with the system's authorities applies.
+/// Builds a TLS client configuration from certificate files. Without `ca_file`, servers get only WebPKI verification against the
+/// system's CA certificates.
 ///
 /// # Errors
 /// A file cannot be read or used.
@@ -57,7 +58,7 @@ struct Verifier {
 }
 
 impl Verifier {
-    /// Follows the issuers of a certificate without alternative names up to `ca_file`.
+    /// Verifies that a certificate without subject alternative names chains to a CA in `ca_file`.
     fn verify_chain(
         &self,
         leaf: &X509Certificate<'_>,
@@ -206,7 +207,7 @@ fn may_issue(authority: &X509Certificate<'_>, depth: usize) -> bool {
             }
             ParsedExtension::KeyUsage(usage) => usage.key_cert_sign(),
             ParsedExtension::ExtendedKeyUsage(usage) => usage.server_auth || usage.any,
-            // A common name would escape name constraints.
+            // Name constraints are not checked against a common name, so a CA that has them is rejected.
             ParsedExtension::NameConstraints(_) | ParsedExtension::ParseError { .. } => false,
             _ => !extension.critical,
         })
@@ -225,7 +226,7 @@ fn verifies(
             .is_ok()
 }
 
-/// The encoded content of a DER sequence's field, which is how rustls identifies algorithms.
+/// Returns the encoded content of field `index` of a DER sequence. rustls identifies algorithms by these bytes.
 fn field(sequence: &[u8], index: usize) -> Option<&[u8]> {
     let mut rest = Any::from_der(sequence).ok()?.1.data;
     for _ in 0..index {

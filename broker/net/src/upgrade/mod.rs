@@ -311,7 +311,8 @@ fn check_handshake<'a>(request: &Request<'a>) -> Result<&'a str, Refusal> {
     Ok(key)
 }
 
-/// Accepts a request without an Origin header, because it does not come from a web page.
+/// Checks the request's origin against `rules`. A request without an Origin header passes, because it does not come from a web
+/// page.
 fn check_origin(request: &Request<'_>, rules: &UpgradeRules) -> Result<(), Cow<'static, str>> {
     if !rules.same_origin && rules.allowed_origins.is_empty() {
         return Ok(());

@@ -272,7 +272,7 @@ fn close_response(payload: &[u8]) -> Result<Option<(u16, Cow<'_, str>)>, WsError
     }))
 }
 
-/// RFC 6455 section 7.4: some codes never appear in a frame, 1016 to 2999 are reserved.
+/// Whether `code` may appear in a close frame (RFC 6455 section 7.4). Codes 1016 to 2999 are reserved.
 fn is_valid_status(code: u16) -> bool {
     matches!(code, 1000..=1003 | 1007..=1014 | 3000..=4999)
 }

@@ -14,8 +14,8 @@ const FINAL_TAIL: [u8; 9] = [0x00, 0x00, 0xff, 0xff, 0x01, 0x00, 0x00, 0xff, 0xf
 const MIN_SPARE_BYTES: usize = 4 * 1024;
 
 thread_local! {
-    // The state is large (about 300 KiB to deflate, 40 KiB to inflate) and is reset between messages, so all connections of a
-    // thread share one.
+    // Compression state is large (about 300 KiB to deflate, 40 KiB to inflate) and is reset between messages, so all connections
+    // of a thread reuse one of each.
     static SPARE_DEFLATER: RefCell<Option<Compress>> = const { RefCell::new(None) };
     static SPARE_INFLATER: RefCell<Option<Decompress>> = const { RefCell::new(None) };
 }

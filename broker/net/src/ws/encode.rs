@@ -66,14 +66,14 @@ impl Encoder {
         }
     }
 
-    /// `payload` comes from a ping, so it fits in a control frame.
+    /// Writes a pong frame. `payload` comes from a ping, so it fits in a control frame.
     pub fn pong(&mut self, payload: &[u8], wire: &mut Vec<u8>) {
         if !self.closed {
             write_frame(FIN | opcode::PONG, payload, wire);
         }
     }
 
-    /// Truncates an overlong reason and appends "...".
+    /// Writes a close frame. An overlong reason is truncated and ends in "...".
     pub fn close(&mut self, code: u16, reason: &str, wire: &mut Vec<u8>) {
         const MAX_REASON_BYTES: usize = MAX_CONTROL_BYTES - 2;
         let (reason, dots) = match reason.len() > MAX_REASON_BYTES {

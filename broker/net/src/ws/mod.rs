@@ -32,7 +32,7 @@ pub mod status {
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{reason}")]
 pub struct WsError {
-    /// A close status.
+    /// Close status code; see [`status`].
     pub code: u16,
     pub reason: Cow<'static, str>,
 }

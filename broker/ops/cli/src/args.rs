@@ -68,7 +68,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// `NATS_CA_IF_PRESENT` is for a mounted Kubernetes Secret, whose `ca.crt` may be missing or empty.
+    /// Returns `--tls-ca`, or else the file that `NATS_CA_IF_PRESENT` names if it is not empty. That variable is for a mounted
+    /// Kubernetes Secret, whose `ca.crt` may be missing or empty.
     pub fn ca_file(&self) -> Option<PathBuf> {
         self.tls_ca.clone().or_else(|| {
             let file = PathBuf::from(std::env::var_os("NATS_CA_IF_PRESENT")?);

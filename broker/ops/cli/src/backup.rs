@@ -18,7 +18,8 @@ use tokio::time::timeout;
 use crate::args::Client;
 use crate::{Server, admin_request, escape, print};
 
-/// Added to `--timeout`: the server waits for elections, and one chunk can hold a thousand streams.
+/// Extra time per transfer step, added to `--timeout`: the server may wait for elections, and one chunk can hold a thousand
+/// streams.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CHUNK_BYTES: usize = 64 << 10;

@@ -16,7 +16,7 @@ pub enum Removal {
 }
 
 impl Server {
-    /// Fails, and names the right command, unless the stream may be deleted or purged as a stream.
+    /// Fails if the stream backs a topic, a queue or broker state, with an error that names the command to use instead.
     pub(crate) async fn ensure_removable(&self, stream: &str, removal: Removal) -> Result<()> {
         let verb = match removal {
             Removal::Delete => "rm",
@@ -43,7 +43,7 @@ impl Server {
         let request = json!({});
         let info: Value = tokio::select! {
             info = self.context.request(format!("STREAM.INFO.{stream}"), &request) => info?,
-            // Permission to delete or purge a stream is enough to do so.
+            // Proceed if STREAM.INFO is denied: deleting or purging a stream must not need that permission as well.
             Ok(_) = refusal.wait_for(|text| text.contains("STREAM.INFO.")) => {
                 eprintln!("warning: without permission for STREAM.INFO, a topic's partition is not recognized");
                 return Ok(false);

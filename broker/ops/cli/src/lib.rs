@@ -164,7 +164,7 @@ pub fn run(command: Command, request_recovery: RequestRecovery) -> Result<Exit, 
 struct Server {
     client: async_nats::Client,
     context: Context,
-    /// `$JS.API`, or that of the domain.
+    /// JetStream API subject prefix: `$JS.API`, or `$JS.<domain>.API` with `--domain`.
     api_prefix: String,
     timeout: Duration,
     as_json: bool,

@@ -14,7 +14,7 @@ use crate::{Server, api_result};
 
 const NO_MESSAGE_FOUND: u64 = 10037;
 
-/// A name and a value. Only Kafka has null values.
+/// A header's name and value. Only Kafka has null values.
 pub type Header = (Vec<u8>, Option<Vec<u8>>);
 
 /// A message of a stream or a queue.
@@ -107,7 +107,8 @@ fn parse_headers(block: &[u8]) -> Vec<Header> {
     lines.filter_map(header).collect()
 }
 
-/// Sets `headers` to each name's values as text. If any header is binary, `headers_base64` has all values in the same form.
+/// Sets `fields["headers"]` to a map from each name to its values as text. If any header is not UTF-8, also sets
+/// `headers_base64` to the same map with base64 values.
 pub fn put_headers(fields: &mut Value, headers: &[Header]) {
     fields["headers"] = group(headers, String::from_utf8_lossy, String::from_utf8_lossy);
     if has_binary(headers) {
@@ -145,7 +146,7 @@ pub fn put_bytes(fields: &mut Value, name: &str, bytes: Option<&[u8]>) {
     }
 }
 
-/// As [`put_bytes`], for a field that scripts expect in any case: binary data is also given as lossy text.
+/// Like [`put_bytes`], but always sets the text field, because scripts rely on it. For binary data it holds a lossy conversion.
 pub fn put_text_and_bytes(fields: &mut Value, name: &str, bytes: &[u8]) {
     fields[name] = String::from_utf8_lossy(bytes).into();
     put_bytes(fields, name, Some(bytes));

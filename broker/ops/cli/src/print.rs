@@ -34,7 +34,7 @@ pub fn bytes(value: &Value) -> String {
     }
 }
 
-/// Nanoseconds as `1d2h3m4.5s`.
+/// Formats nanoseconds as `1d2h3m4.5s`.
 pub fn duration(value: &Value) -> String {
     let Some(mut ns) = value.as_u64() else {
         return text(value);

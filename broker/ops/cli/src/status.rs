@@ -132,8 +132,8 @@ fn nodes_of(servers: &[Value], responses: &[Value]) -> (Vec<Node>, BTreeMap<Stri
             node.id.clone_from(id);
             continue;
         }
-        // A node that rejoined empty has a new ID, so skip an old ID whose name is online. If they are distinct nodes,
-        // [`add_states`] adds the other.
+        // A node that rejoined with an empty data directory has a new ID, so skip an old ID whose name is online. If they are
+        // distinct nodes, [`add_states`] adds the other.
         if !nodes.iter().any(|node| node.online && node.name == *name) {
             nodes.push(Node {
                 name: name.clone(),
@@ -234,7 +234,7 @@ pub(super) fn add_states(status: &mut Status, nodes: &[Value]) {
         node.replicas = number(&member["replicas"]);
         node.voter = member["voter"] == true;
         node.zone = member["zone"].as_str().map(str::to_owned);
-        // An old leader does not report format versions.
+        // A leader of an older release does not report format versions, so assume 1.
         node.level = member["level"].as_u64().unwrap_or(1);
     }
 }

@@ -33,7 +33,7 @@ impl<T: Send + Sync + 'static> Cache<T> {
         self.0.lock().get(account).cloned()
     }
 
-    /// Caches `value` if the scan covered at least `MIN_ITEMS` items, and returns it.
+    /// Caches `value` if the scan covered at least `MIN_CACHED_ITEMS` items, and returns it.
     pub(crate) fn insert_if_large(&self, account: &str, items: usize, value: T) -> Arc<T> {
         let value = Arc::new(value);
         if items >= MIN_ITEMS {

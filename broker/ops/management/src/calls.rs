@@ -71,7 +71,7 @@ pub(crate) async fn serve(service: Arc<Service>, request: Request) -> Option<Res
             .map(|json| Response { json });
     }
     let (_, handler) = HANDLERS.iter().find(|(name, _)| *name == request.name)?;
-    // Sorting and encoding must not delay Raft, whose threads receive the call.
+    // Run the handler on the service's runtime: the call arrives on Raft's threads, which sorting and encoding must not delay.
     let mut task = JoinSet::new();
     task.spawn_on(handler(Arc::clone(&service), request), &service.runtime);
     task.join_next().await?.ok()?

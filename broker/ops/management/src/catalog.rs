@@ -53,7 +53,7 @@ pub(crate) struct Entry {
     pub(crate) class: EntryClass,
     /// The user-facing name of the queue, topic, bucket or stream.
     pub(crate) name: String,
-    /// For a topic, partition 0.
+    /// Definition of the backing stream; for a topic, that of partition 0.
     pub(crate) stream: Definition,
     /// A topic's other partitions.
     pub(crate) other_partitions: Vec<StreamId>,
@@ -243,7 +243,7 @@ impl ClusterQuery<'_> {
     }
 }
 
-/// The sizes of the non-empty streams that a node leads, for sorting.
+/// Node call that returns the sizes of the non-empty streams that the node leads, for sorting a list.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Measure {
     account: String,
@@ -270,7 +270,7 @@ impl NodeCall for Measure {
     }
 }
 
-/// Fetches the statistics of those listed streams that a node leads.
+/// Node call that returns statistics for each of `streams` that the node leads.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Statistics {
     streams: Vec<u64>,

@@ -160,7 +160,7 @@ fn since_ns(client: &Client<'_>) -> u64 {
         .as_nanos() as u64
 }
 
-/// Returns the number of matching connections on a node, and the sort keys of the first ones.
+/// Node call that returns the number of matching connections, and the sort keys of the first ones in sort order.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct List {
     account: Option<String>,

@@ -1,4 +1,4 @@
-//! JetStream consumers, which the leaders of their streams list.
+//! Lists and deletes JetStream consumers. Each node reports the consumers of the streams that it leads.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::model::{Consumer, ListQuery, Page, U64, time};
 use crate::{Kind, Result, Service};
 
 const KEYS: [&str; 3] = ["name", "lag", "unacknowledged"];
-/// Number of consumers described at once. Deliveries wait meanwhile.
+/// Number of consumers whose info is requested at once. The requests delay message delivery, so batches are small.
 const DESCRIBE_BATCH: usize = 128;
 
 impl Service {

@@ -20,7 +20,7 @@ use crate::{Error, Kind, Result, Service, table};
 const BINDINGS_PER_READ: usize = 2_048;
 
 impl Service {
-    /// The account's exchanges and bindings, with all confirmed changes.
+    /// Returns the account's exchanges and bindings, including all confirmed changes.
     pub(crate) async fn topology(&self, actor: &Actor) -> Result<Arc<Topology>> {
         Ok(operations::topology(&self.store()?.backend, &actor.account().name).await?)
     }

@@ -173,7 +173,7 @@ impl Service {
     }
 }
 
-/// Returns the groups that a node coordinates, sorted by name, with their offsets.
+/// Node call that returns the groups that the node coordinates, sorted by name, with their offsets.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct List {
     account: String,
@@ -218,7 +218,7 @@ fn group(found: GroupLag) -> Group {
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Delete {
     account: String,
-    /// `None`: the caller is unrestricted.
+    /// User whose permissions apply; `None` if the caller is unrestricted.
     user: Option<String>,
     name: String,
 }

@@ -32,7 +32,7 @@ pub struct Parts {
     pub connections: Vec<(Protocol, ConnectionSource)>,
 }
 
-/// The parts that exist only while streams are enabled.
+/// The broker components that exist only while streams are enabled.
 pub struct Store {
     pub storage: Arc<Storage>,
     pub streams: Arc<Streams>,

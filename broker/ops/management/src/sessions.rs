@@ -1,4 +1,5 @@
-//! MQTT sessions: the connected clients of all nodes, and the stored sessions. Records are read only for one page.
+//! MQTT sessions: the connected clients of all nodes, and the stored sessions. Full session records are read only for the
+//! requested page.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -148,7 +149,8 @@ impl Service {
     }
 }
 
-/// Returns the client IDs connected to a node, and those of the stored sessions if it is responsible for them.
+/// Node call that returns the IDs of the node's connected clients and, if the node is responsible for stored sessions, their
+/// IDs.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Ids {
     account: String,
@@ -235,7 +237,7 @@ fn session(service: &Service, client: ClientInfo) -> MqttSession {
     }
 }
 
-/// Ends a connected session, or removes a stored one. The reply says whether it existed.
+/// Node call that ends a connected session or, with `is_stored`, removes a stored one. The reply says whether it existed.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct End {
     pub(crate) account: String,

@@ -1,4 +1,4 @@
-//! Keeps a `log.filter` that was written for earlier crate names selecting the same code.
+//! Translates former crate names in a `log.filter` to the current ones, so that existing filters keep selecting the same code.
 //!
 //! Tracing matches targets by string prefix. The longest matching target wins, and the last of equal ones.
 
@@ -35,7 +35,8 @@ pub(super) fn expand(filter: &str) -> String {
         .split(',')
         .map(|directive| directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len())))
         .collect();
-    // Aliases can share a target: the most specific directive goes last, followed only by the filter's own.
+    // Several aliases can have the same target, and the last one wins. So order them from least to most specific, and put the
+    // filter's own directives last.
     let mut by_specificity = directives.clone();
     by_specificity.sort_by_key(|(target, _)| target.len());
     let aliases = by_specificity.iter().flat_map(|(target, rest)| {
@@ -50,7 +51,8 @@ pub(super) fn expand(filter: &str) -> String {
     aliases.chain(originals).collect::<Vec<_>>().join(",")
 }
 
-/// The target that selects in `new` the code that `target` selected in `old`, unless `target` already does.
+/// Returns the target that selects, under the crate's `new` name, the code that `target` selected under its `old` name. `None`
+/// if `target` is unrelated to `old`, or already covers `new`.
 fn alias(target: &str, old: &str, new: &str) -> Option<String> {
     if old.starts_with(target) {
         return (!new.starts_with(target)).then(|| new.to_owned());

@@ -35,7 +35,8 @@ const OWN_CRATES: &[&str] = &["mainstem", "front_", "wire_", "nats_conf"];
 /// Libraries whose warnings are hidden unless debug logging is on. They are harmless or duplicate our own, such as one per
 /// heartbeat to a node that is down. Their errors are still logged.
 const NOISY_CRATES: &[&str] = &["openraft"];
-/// A target whose errors are hidden too: its only error is that its Raft group has stopped, which happens in every shutdown.
+/// A tracing target whose errors are also hidden unless debug logging is on: its only error is that its Raft group has stopped,
+/// which happens in every shutdown.
 const HEARTBEAT_WORKER: &str = "openraft::core::heartbeat::worker";
 
 /// Logs a fatal error. Takes the same arguments as [`tracing::error!`].
@@ -170,7 +171,7 @@ fn filter_layer(options: &LogOptions) -> Result<BoxedLayer<Registry>, LogError> 
     let is_written = move |metadata: &Metadata<'_>| match *metadata.level() {
         Level::TRACE => trace && is_own(metadata.target()),
         Level::DEBUG => debug && is_own(metadata.target()),
-        // Libraries only log warnings and errors.
+        // Libraries' info events are dropped; only their warnings and errors are logged.
         Level::INFO => max_level >= Level::INFO && is_own(metadata.target()),
         Level::WARN => max_level >= Level::WARN && (debug || !is_noisy(metadata.target())),
         Level::ERROR => debug || metadata.target() != HEARTBEAT_WORKER,

@@ -153,7 +153,7 @@ fn write_loop(inbox: &Receiver<LogCommand>, mut sink: Sink, counters: &QueueCoun
         }
         batch.write(&mut sink, counters);
         if batch.failed {
-            // A warning about lost lines could not be written either.
+            // The sink is failing, so a warning about lost lines would be lost too.
             continue;
         }
         let lost = counters.lost_lines.swap(0, Ordering::Relaxed);

@@ -116,7 +116,8 @@ pub(super) fn monitoring_address(options: &Options) -> MonitoringAddress {
     }
 }
 
-/// Warns if anonymous NATS clients on other machines can reach the data of listeners that are on loopback.
+/// Warns if NATS accepts anonymous clients from other machines while other protocols listen only on loopback, since NATS exposes
+/// their data too.
 pub(super) fn warn_if_exposed(broker: &super::Broker) {
     let all = broker.listening();
     let mut nats = all.front.client.into_iter().chain(all.front.websocket);

@@ -58,7 +58,7 @@ pub(super) fn check(options: &Options) -> Result<(), StartError> {
 }
 
 fn find_runaway(directories: &[PathBuf]) -> Option<String> {
-    // Unlike the program's path, this link survives an upgrade.
+    // Check the files in a child process of this executable. Unlike the program's path, `/proc/self/exe` survives an upgrade.
     let output = Command::new("/proc/self/exe")
         .args(["fixtures", "check", "--"])
         .args(directories)

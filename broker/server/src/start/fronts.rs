@@ -223,7 +223,7 @@ impl Frontends {
         }
     }
 
-    /// Moves listeners without a configured host to where a restart would put them.
+    /// Rebinds the listeners that have no configured host, to loopback or to all interfaces, as a restart would.
     pub(super) async fn rebind(&mut self, options: &Options, loopback: bool) {
         self.mqtt.rebind(&options.mqtt, loopback).await;
         self.stomp.rebind(&options.stomp, loopback).await;

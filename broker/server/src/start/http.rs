@@ -10,7 +10,7 @@ use mainstem_streams::Streams;
 /// The audit log's subdirectory of the data directory.
 pub(super) const AUDIT_DIRECTORY: &str = "audit";
 
-/// In the order of [`Api::ALL`].
+/// The HTTP frontends, in the order of [`Api::ALL`].
 pub(super) type Fronts = [Arc<Front>; Api::ALL.len()];
 
 pub(super) fn attach(

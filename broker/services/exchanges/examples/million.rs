@@ -19,7 +19,8 @@ const CLIENTS: usize = 1_000;
 /// Iterations of each routing measurement.
 const ROUNDS: usize = 100_000;
 
-/// Half of the bindings have plain keys, and half are patterns.
+/// Returns the exchange of binding `number`. Half of the bindings have plain keys on `amq.direct`, and half are patterns on
+/// `amq.topic`.
 fn exchange(number: usize) -> &'static str {
     ["amq.direct", "amq.topic"][number % 2]
 }

@@ -20,7 +20,7 @@ use crate::topology::{MAX_CONCURRENT_CHANGES, Topology};
 /// Limit for names and binding keys: an AMQP short string.
 const MAX_NAME_BYTES: usize = 255;
 const MAX_ARGUMENTS_BYTES: usize = 16 << 10;
-/// Limit for the total weight of an account's consistent-hash bindings. Each unit takes about 10 KiB.
+/// Limit for the total weight of an account's consistent-hash bindings. Each unit of weight takes about 10 KiB of memory.
 const MAX_HASH_WEIGHT: usize = 20_000;
 /// Maximum bindings removed by one row.
 const MAX_REMOVAL_BATCH: usize = 4_096;
@@ -208,7 +208,8 @@ impl Topology {
         Ok(())
     }
 
-    /// Returns the sequence from which the change is in effect.
+    /// Writes the row that `decide` returns, deciding again after each conflict. Returns the sequence from which the change is
+    /// in effect.
     async fn write(&self, decide: impl Fn(&Catalog) -> Decision) -> Result<u64, Refusal> {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let mut last_of_subject = 0;
@@ -253,8 +254,8 @@ impl Topology {
     }
 }
 
-/// The step that removes these rows. An auto-delete is valid only if no binding is added concurrently, so it needs an exclusive
-/// write.
+/// Plans the write that removes these rows. An auto-delete is valid only if no binding is added concurrently, so it needs an
+/// exclusive write.
 fn removal(catalog: &Catalog, row_refs: Vec<RowRef>, is_exclusive: bool) -> WritePlan {
     let count = row_refs.len();
     let all = catalog.with_auto_deletes(row_refs);

@@ -51,7 +51,8 @@ pub(crate) const PREDECLARED: [(&str, &str); 5] = [
     ("amq.match", "headers"),
 ];
 
-/// Numbers from here on belong to declared exchanges.
+/// Offset from a row's sequence to the number of the exchange that it declares. Lower numbers are reserved for predeclared
+/// exchanges.
 const FIRST_NUMBER: u64 = 16;
 
 /// The number of the exchange declared by the row at `seq`. It is never reused.
@@ -69,7 +70,7 @@ pub(crate) fn is_reserved(name: &str) -> bool {
 }
 
 impl Exchange {
-    /// A durable exchange.
+    /// Creates a durable exchange that is neither auto-delete nor internal.
     pub fn new(kind: &str, arguments: &Table<'_>) -> Self {
         Self {
             kind: kind.into(),

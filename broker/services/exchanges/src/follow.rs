@@ -19,7 +19,7 @@ use crate::view::ViewWriter;
 
 /// Minimum interval between lease requests to the leader.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// Leaves time to reach a hung leader's successor before the lease expires.
+/// Timeout of a lease request. It is short enough to reach a hung leader's successor before the lease expires.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -148,7 +148,8 @@ async fn follow(weak: &Weak<Topology>, first: LeaseGrant) -> Error {
             };
             complete_at_ns = grant.position.now_ns;
             let (promised_seq, promised_at) = *topology.promised.borrow();
-            // `is_current` comes last, as it requests another renewal.
+            // Extend the lease only if it covers every row that this node has promised to apply. Check `is_current` last,
+            // because it also requests another renewal.
             match promised_seq < next || promised_at < grant.requested_at || topology.is_current() {
                 true => topology.extend_lease(grant.requested_at),
                 false => awaited = Some(grant),

@@ -44,7 +44,7 @@ impl Default for Lease {
 }
 
 impl Lease {
-    /// Also requests a renewal.
+    /// Whether the lease is currently valid. Also requests a renewal.
     pub(crate) fn is_valid(&self) -> bool {
         self.is_valid_for(Duration::ZERO)
     }
@@ -70,7 +70,7 @@ impl Lease {
         }
     }
 
-    /// Takes the demand for a renewal. If there is none, returns a receiver that signals the next.
+    /// Clears a pending renewal request and returns `None`. If none is pending, returns a receiver that signals the next one.
     pub(crate) fn take_demand(&self) -> Option<watch::Receiver<()>> {
         let receiver = self.renewal_requested.subscribe();
         (!self.needs_renewal.swap(false, Ordering::AcqRel)).then_some(receiver)
@@ -98,8 +98,8 @@ pub(crate) struct GrantedLeases(Mutex<HashMap<Box<str>, StreamLeases>>);
 
 struct StreamLeases {
     lead: Leadership,
-    /// The first request in this leadership term. Leases from earlier leaders are unknown, so they are assumed to date from
-    /// then.
+    /// Time of the first request in this leadership term. Leases from earlier leaders are unknown, so they are assumed to have
+    /// been granted at this time.
     since: Instant,
     nodes: HashMap<u64, Instant>,
 }

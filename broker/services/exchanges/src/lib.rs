@@ -1,7 +1,7 @@
 //! Each account's exchanges and bindings (an AMQP virtual host), replicated to all nodes.
 //!
 //! Owns their storage, each node's in-memory copy and routing by that copy. It must not know about connections, permissions or
-//! frames, and sees queues only as names. `mainstem-exchanges` matches messages against bindings.
+//! frames, and sees queues only as names. The `matching` module matches messages against bindings.
 //!
 //! Bindings and alternate exchanges record their [`Owners`]. Those that the [`Authorizer`] rejects are listed, but route
 //! nothing.
@@ -10,8 +10,8 @@
 //! once, when it learns of it, and then [follows](follow) it. Messages are routed in memory ([`view`]).
 //!
 //! **A confirmed change applies on all nodes.** A [change](change) returns once its row is committed and every other node has
-//! confirmed that it routes by it. An unreachable node stops routing when its [`lease`] expires. A change waits for that, for
-//! at most 6.5 s, and not at all if the lease has already expired.
+//! confirmed that it routes by it. An unreachable node stops routing when its [`lease`] expires. A change waits for that, for at
+//! most 6.5 s, and not at all if the lease has already expired.
 //!
 //! | Resource | Limit | At the limit |
 //! |---|---|---|
@@ -79,7 +79,7 @@ pub struct Topologies {
 }
 
 impl Topologies {
-    /// Background tasks run on `runtime` until this is dropped.
+    /// Creates the set of topologies. Their background tasks run on `runtime` until it is dropped.
     pub fn new(streams: Arc<Streams>, runtime: Handle) -> Arc<Self> {
         Arc::new(Self {
             shared: Arc::new(SharedState::new(streams)),
@@ -88,12 +88,13 @@ impl Topologies {
         })
     }
 
-    /// Call it once, before any topology is loaded.
+    /// Sets the authorizer that checks the owners of bindings and alternate exchanges. Call it once, before any topology is
+    /// loaded.
     pub fn set_authorizer(&self, authorizer: Arc<dyn Authorizer>) {
         self.shared.authorizer.get_or_init(|| authorizer);
     }
 
-    /// Re-checks all links that have owners. On return, this node routes by the results.
+    /// Re-checks the owners' permissions for all bindings and alternate exchanges. On return, this node routes by the results.
     pub async fn reauthorize(&self) {
         for topology in self.loaded() {
             topology.reauthorize().await;
@@ -124,7 +125,7 @@ impl Topologies {
     /// [`Error::NotAvailable`]: the account's stream has no leader.
     pub async fn load(&self, account: &str) -> Result<Arc<Topology>, Error> {
         if !self.shared.streams.is_enabled(account) {
-            // Fails at once if there is nothing to follow.
+            // Streams are disabled for the account, so fail at once unless its `$EXCHANGES` stream exists.
             self.shared.stream(account).await?;
         }
         let topology = self.follow(account);
@@ -133,7 +134,7 @@ impl Topologies {
         Ok(topology)
     }
 
-    /// Call it before any account is followed.
+    /// Sets the observer of changes to `amq.topic` bindings. Call it before any account's topology is loaded.
     pub fn observe_topic(&self, observer: TopicObserver) {
         self.shared.observer.get_or_init(|| observer);
     }
@@ -170,7 +171,7 @@ impl Topologies {
                 Some(Bytes::new())
             }
             TopologyRequest::RenewLease { node } => {
-                // The stream's leader must follow it, because it runs the sweeper.
+                // The request arrives at the stream's leader, which must load this topology too, because it runs the sweeper.
                 self.follow(account);
                 let position = self.shared.grant_lease(account, node).await;
                 position.ok().map(shared::StreamPosition::encode)

@@ -1,4 +1,4 @@
-//! The users on whose authority messages are forwarded.
+//! Owners of bindings, alternate exchanges and queues: the users whose permissions allow them to forward messages.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use crate::Destination;
 
 /// Owners are stored in a header, not in the row: older builds identify a binding by a hash of the whole row.
 const HEADER: &str = "Owners";
-/// Beyond this, the earliest owner is dropped.
+/// Maximum number of owners. Beyond it, the earliest owner is dropped.
 const MAX_OWNERS: usize = 16;
 
 /// The users who declared a binding, alternate exchange or queue. It stays active while any of them is permitted to declare it,
@@ -106,7 +106,7 @@ impl fmt::Display for Link<'_> {
     }
 }
 
-/// Decides whether a link with owners is active. Must not block.
+/// Decides whether a binding or alternate exchange is active, based on its owners' permissions. Must not block.
 pub trait Authorizer: Send + Sync + 'static {
     fn permits(&self, account: &str, owners: &Owners, link: Link<'_>) -> bool;
 

@@ -28,7 +28,8 @@ pub enum Refusal {
     Kind(#[from] KindError),
     #[error(transparent)]
     Binding(#[from] BindingError),
-    /// This node's lease has expired, so it may lack recent bindings. Wait for [`refreshed`](crate::Topology::refreshed).
+    /// This node's lease has expired, so it may lack recent bindings. Retry after
+    /// [`wait_until_current`](crate::Topology::wait_until_current).
     #[error("this node's bindings may be stale")]
     Stale,
     /// After [`Error::OutcomeUnknown`], the change may or may not have taken effect. Retrying is safe.

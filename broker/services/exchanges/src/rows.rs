@@ -10,7 +10,8 @@ use crate::shared::STREAM;
 
 pub(crate) const PAGE_ROWS: usize = 1_024;
 
-/// A node without a replica can only watch the table, and receives no keys.
+/// Definition of the topology table. A node without a replica reads it through the leader: it can only watch the table, and
+/// receives rows without their keys.
 pub(crate) const TABLE: Schema = Schema {
     stream: STREAM,
     origin: Origin::AMQP,

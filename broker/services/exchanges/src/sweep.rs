@@ -13,7 +13,8 @@ use crate::rows::TABLE;
 use crate::shared::STREAM;
 use crate::topology::Topology;
 
-/// A node that skipped rows and was last up to date longer ago than this may have missed a tombstone, and must reload.
+/// Maximum time that a node which skipped rows may have been out of date. Beyond it, the node may have missed a tombstone, and
+/// must reload.
 pub(crate) const MAX_GAP_NS: u64 = 600_000_000_000;
 /// How long a tombstone is kept after its rows are deleted. The excess over [`MAX_GAP_NS`] allows for clock skew between
 /// leaders.
@@ -31,7 +32,7 @@ pub(crate) struct Garbage(VecDeque<Tombstone>);
 
 #[derive(Clone, Debug)]
 struct Tombstone {
-    /// The row that made them obsolete, usually a tombstone.
+    /// Sequence of the row that made the `obsolete` rows obsolete, usually a tombstone.
     seq: u64,
     written_ns: u64,
     obsolete: Vec<RowRef>,

@@ -11,7 +11,7 @@ pub(crate) const NAME: &str = "amq.topic";
 /// The number of `amq.topic` among the [predeclared](crate::exchange::PREDECLARED) exchanges.
 pub(crate) const NUMBER: u64 = 3;
 
-/// A suspended binding counts as unbound.
+/// A change to the bindings of `amq.topic`. A suspended binding counts as unbound.
 pub enum TopicChange {
     /// All bindings are about to be read again.
     Reset,
@@ -49,8 +49,8 @@ impl Topology {
     /// Applies changes to the view and notifies the observer.
     pub(crate) async fn apply(&self, writer: &mut ViewWriter, changes: Vec<Change>) {
         if changes.iter().any(|change| matches!(change, Change::Bind { .. })) {
-            // Publishers skip queues that this node does not know, so refresh its metadata first, or else wait for its routing
-            // lease to expire.
+            // Publishers skip queues that this node does not know, so refresh the account's metadata before adding bindings. If
+            // that fails, wait until this node's routing lease has expired.
             let expiry = Instant::now() + ROUTE_LEASE;
             if self.shared.streams.refresh_account(&self.account).await.is_err() {
                 sleep_until(expiry).await;

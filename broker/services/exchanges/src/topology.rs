@@ -23,7 +23,7 @@ use crate::{Refusal, STREAM, TopicChange, peers};
 
 /// Maximum changes in flight per account and node.
 pub(crate) const MAX_CONCURRENT_CHANGES: u32 = 1_024;
-/// Minimum remaining lease time after [`Topology::refreshed`].
+/// Minimum remaining lease time after [`Topology::wait_until_current`].
 const LEASE_MARGIN: Duration = Duration::from_secs(1);
 
 pub struct Topology {
@@ -39,7 +39,7 @@ pub struct Topology {
     pub(crate) applied_seq: watch::Sender<u64>,
     /// The last sequence known to be applied on all nodes.
     cluster_applied_seq: AtomicU64,
-    /// A time by which the stream existed.
+    /// A time at which the account's stream is known to have existed.
     created: watch::Sender<Instant>,
     /// The highest sequence that this node has promised to apply, and when. A lease requested before then may not cover it.
     pub(crate) promised: watch::Sender<(u64, Instant)>,
@@ -117,7 +117,8 @@ impl Topology {
     /// waits nor locks, so it can run for each message. Returns whether the message reaches `amq.topic`.
     ///
     /// # Errors
-    /// [`Refusal::NoExchange`], or [`Refusal::Stale`], which can be retried after [`refreshed`](Topology::refreshed).
+    /// [`Refusal::NoExchange`], or [`Refusal::Stale`], which can be retried after
+    /// [`wait_until_current`](Topology::wait_until_current).
     pub fn route(
         &self,
         exchange: &str,
@@ -225,7 +226,8 @@ impl Topology {
             .send_modify(|promised| *promised = (promised.0.max(seq), Instant::now()));
         let mut applied_seq = self.applied_seq.subscribe();
         if self.lease.was_granted() {
-            // An idle node has no lease, but still routes messages that are not acknowledged.
+            // An idle node has no valid lease but still routes unacknowledged publishes, so give it a moment to apply the row
+            // too.
             let _ = tokio::time::timeout(
                 LEASE_MARGIN,
                 applied_seq.wait_for(|applied_seq| *applied_seq >= seq),
@@ -250,7 +252,7 @@ impl Topology {
         }
         self.wait_applied(seq).await;
 
-        // A node that does not know of the stream yet assumes that there are no bindings.
+        // A node that does not know of the stream yet assumes that there are no bindings, so wait until all nodes know of it.
         if let Ok(stream) = self.shared.streams.find(&self.account, STREAM) {
             let created = *self.created.borrow();
             self.shared.streams.enforce(stream.id(), created).await;

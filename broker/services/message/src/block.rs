@@ -22,8 +22,8 @@ pub(crate) enum Tag {
 }
 
 impl Tag {
-    /// Whether a reserved name on such a line has its special meaning. Encoders never tag a user header with a reserved name as
-    /// `Plain`.
+    /// Whether a reserved header name on a line with this tag has its special meaning. Encoders never tag a user header with a
+    /// reserved name as `Plain`.
     pub(crate) fn is_trusted(self) -> bool {
         matches!(self, Self::Plain | Self::Property)
     }
@@ -52,7 +52,8 @@ impl<'a> Line<'a> {
         self.rest.iter().take_while(|&&byte| byte == b' ').count()
     }
 
-    /// Padding that no encoder would write is not a tag: an earlier release stored the line as a NATS client sent it.
+    /// Derives the tag from the number of spaces after the colon. Padding that no encoder would write counts as `Plain`: an
+    /// earlier release stored the line as a NATS client sent it.
     pub(crate) fn tag(self) -> Tag {
         let Self { name, rest } = self;
         match self.padding() {
@@ -153,7 +154,7 @@ pub(crate) fn headers(block: &[u8]) -> impl Iterator<Item = Header<'_>> {
     lines(block).map(Line::decode)
 }
 
-/// The first line of this name that is not a user header.
+/// Returns the first header called `name` whose tag is trusted, that is, which is not a user header.
 pub(crate) fn trusted<'a>(block: &'a [u8], name: &str) -> Option<Header<'a>> {
     lines(block).find(|line| line.is_trusted(name)).map(Line::decode)
 }

@@ -36,7 +36,7 @@ pub struct Death {
 impl Death {
     pub const REJECTED: &'static str = "rejected";
 
-    /// The entry for a message with these headers that died in `queue`.
+    /// Creates the `x-death` entry for a message with these headers that was dead-lettered from `queue`.
     pub fn of(headers: &[u8], reason: &str, queue: &str, time: u64) -> Self {
         let (exchange, key) = routing::route(headers).unwrap_or_else(|| (String::new(), queue.into()));
         Self {
@@ -122,7 +122,7 @@ impl Deaths {
     }
 
     pub(crate) fn to_json(&self) -> String {
-        // Earlier releases parse the line without percent-decoding it.
+        // Writes `%` as a JSON escape, because earlier releases parse the header without percent-decoding it.
         serde_json::to_string(&self.0)
             .unwrap_or_default()
             .replace('%', "\\u0025")

@@ -11,7 +11,8 @@ pub(crate) enum Part {
     Binary,
 }
 
-/// Tests whether the byte at an index would end the name or the line, be trimmed, or break a client that expects text.
+/// Returns a predicate that tells whether the byte at an index must be escaped: it would end the name or the line, be trimmed,
+/// or break a client that expects text.
 fn forbidden(bytes: &[u8], part: Part) -> impl Fn(usize) -> bool {
     let allows_high = part == Part::Binary || std::str::from_utf8(bytes).is_ok();
     move |at| match bytes[at] {
@@ -73,7 +74,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Cow<'_, [u8]> {
     decode_if(bytes, |_| true)
 }
 
-/// Decodes the escapes that untagged lines have.
+/// Decodes only the escapes that lines tagged `Plain` use: control characters, space, `%` and `:`.
 pub(crate) fn decode_plain(bytes: &[u8]) -> Cow<'_, [u8]> {
     decode_if(bytes, is_plain_escape)
 }

@@ -6,7 +6,7 @@ use crate::block::{self, Tag, Writer};
 use crate::escape::{self, Part, is_printable};
 use crate::table::{self, CORRELATION, KEY, MQTT_CORRELATION};
 
-/// The block for a record. Null header values become empty.
+/// Builds the header block for a record's key and headers. Null header values become empty.
 pub fn encode<'a>(
     key: Option<&[u8]>,
     headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
@@ -26,7 +26,7 @@ pub fn encode<'a>(
     writer.finish()
 }
 
-/// Adds a header that sets no protected property.
+/// Adds a user header, which cannot set a property that the broker acts on, such as `expiration` or `user-id`.
 pub(crate) fn write_header(writer: &mut Writer, name: &[u8], value: &[u8]) {
     if is_printable(name, Part::Name) && is_printable(value, Part::Value) {
         writer.literal(name, value);

@@ -19,7 +19,7 @@ pub struct Envelope {
     pub publisher: Option<u32>,
 }
 
-/// The block for a PUBLISH packet or a will.
+/// Builds the header block for a PUBLISH packet or a will.
 pub fn encode<'a>(envelope: Envelope, properties: impl Iterator<Item = Property<'a>>) -> Vec<u8> {
     let mut writer = Writer::default();
     let is_stored = envelope.qos != QoS::AtMostOnce;
@@ -56,7 +56,8 @@ pub struct Decoded {
     pub properties: Vec<u8>,
 }
 
-/// `live_reply` is the reply subject of a live message, or empty.
+/// Converts a header block to MQTT flags and properties. `live_reply` is the reply subject of a message that is delivered
+/// without being stored, or empty.
 pub fn decode(block: &[u8], live_reply: &[u8]) -> Decoded {
     let mut decoder = Decoder::default();
     let mut rest = Vec::new();
@@ -90,7 +91,7 @@ pub fn decode(block: &[u8], live_reply: &[u8]) -> Decoded {
 #[derive(Default)]
 struct Decoder {
     decoded: Decoded,
-    /// One bit per property that was written.
+    /// Bitmask of the properties that `put_once` has already written.
     written: u8,
 }
 
@@ -127,7 +128,8 @@ impl Decoder {
         true
     }
 
-    /// Fills a missing property from the header with its common name.
+    /// Sets the content type, correlation data or expiry, if still missing, from a header with the cross-protocol name, such as
+    /// `content-type`.
     fn common(&mut self, header: &Header<'_>) {
         if header.is(CONTENT_TYPE) {
             self.put_once(Property::ContentType(&escape::text(&*header.value)));

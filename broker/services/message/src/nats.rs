@@ -14,7 +14,7 @@ pub fn needs_encoding(headers: &[u8]) -> bool {
         .any(Line::is_ambiguous)
 }
 
-/// The block for a client's headers.
+/// Converts a NATS client's headers to a header block, tagging the lines that would otherwise be misread.
 pub fn encode(headers: &[u8]) -> Vec<u8> {
     rewrite(headers, Line::is_ambiguous, |line, out| {
         append(out, [line.name, b":", LITERAL_PADDING, line.rest]);
@@ -37,7 +37,7 @@ pub fn encode_for_queue(headers: &[u8]) -> Vec<u8> {
     writer.finish()
 }
 
-/// The headers for a client; borrowed if the block has no tags.
+/// Converts a header block to the headers for a NATS client. Borrows the block if it has no tagged lines.
 pub fn decode(block: &[u8]) -> Cow<'_, [u8]> {
     if !memchr::memchr_iter(b':', block).any(|at| block[at..].starts_with(b":  ")) {
         return block.into();

@@ -22,12 +22,13 @@ const MAX_SUBJECT_BYTES: usize = wire_amqp::MAX_SHORT_STRING_BYTES - SUBJECT_KEY
 /// The longest correlation ID that a reply subject carries.
 const MAX_CORRELATION_BYTES: usize = 256;
 
-/// The reply subject that a block names.
+/// Returns the reply subject that a header block specifies.
 pub fn subject(block: &[u8]) -> Option<Vec<u8>> {
     resolve(block, b"")
 }
 
-/// The reply subject from a native field, else the message's `live` reply subject, else the one from a header.
+/// Returns the reply subject, by precedence: from the publisher protocol's own reply field, from `live` (the core NATS reply
+/// subject), or from a user header.
 pub(crate) fn resolve(block: &[u8], live: &[u8]) -> Option<Vec<u8>> {
     let live = split_correlated(live).map_or(live, |(_, subject)| subject);
     match native(block) {
@@ -37,7 +38,7 @@ pub(crate) fn resolve(block: &[u8], live: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// The reply address, if the publisher set it in a native field.
+/// Returns the reply address header, if the publisher set it in its protocol's own reply field instead of a user header.
 pub(crate) fn native(block: &[u8]) -> Option<Header<'_>> {
     addresses(block).find(|header| header.tag == Tag::Property)
 }
@@ -104,13 +105,13 @@ fn queue_of(subject: &[u8]) -> Option<String> {
     String::from_utf8(escape::decode(token).into_owned()).ok()
 }
 
-/// The MQTT Response Topic.
+/// Converts a reply subject to an MQTT Response Topic.
 pub(crate) fn to_topic(subject: &[u8]) -> Option<String> {
     let mut topic = Vec::new();
     (address::to_topic(subject, &mut topic) && !topic.is_empty()).then(|| escape::text(topic).into_owned())
 }
 
-/// The STOMP `reply-to`.
+/// Converts a reply subject to a STOMP `reply-to` destination.
 pub fn to_destination(subject: &[u8]) -> String {
     if let Some(queue) = queue_of(subject) {
         return format!("/amq/queue/{}", queue.replace('/', "%2F"));
@@ -120,12 +121,13 @@ pub fn to_destination(subject: &[u8]) -> String {
     escape::text(destination).into_owned()
 }
 
-/// The AMQP `reply_to`: a routing key for the default exchange.
+/// Converts a reply subject to an AMQP `reply_to`: a routing key for the default exchange.
 pub(crate) fn to_routing_key(subject: &[u8]) -> Vec<u8> {
     queue_of(subject).map_or_else(|| [SUBJECT_KEY.as_bytes(), subject].concat(), String::into_bytes)
 }
 
-/// The `amq.topic` key that a routing key for the default exchange stands for, if it holds a subject.
+/// Converts a default-exchange routing key that wraps a subject (see [`to_routing_key`]) to that subject's `amq.topic` routing
+/// key. Returns `None` for other keys.
 pub fn topic_key(routing_key: &[u8]) -> Option<Vec<u8>> {
     let mut key = Vec::new();
     address::subject_to_dotted(routing_key.strip_prefix(SUBJECT_KEY.as_bytes())?, &mut key);

@@ -102,7 +102,8 @@ pub fn with_key(block: &[u8], key: &[u8]) -> Vec<u8> {
     writer.finish()
 }
 
-/// Records that a topic forwards the message; `None` if it has done so before.
+/// Adds a `Mainstem-Via` header for the topic that forwards the message. Returns `None` if that topic has already forwarded it,
+/// which indicates a loop.
 pub fn with_via(block: &[u8], topic: u64) -> Option<Vec<u8>> {
     if block::lines(block).any(|line| line.is_trusted(VIA) && line.decode().number() == Some(topic)) {
         return None;
@@ -112,7 +113,7 @@ pub fn with_via(block: &[u8], topic: u64) -> Option<Vec<u8>> {
     Some(writer.finish())
 }
 
-/// Sets the position in a stream queue.
+/// Sets `x-stream-offset`, the message's position in a stream queue.
 pub fn with_offset(block: &[u8], offset: u64) -> Vec<u8> {
     let mut writer = Writer::without(block, |line| line.is(OFFSET));
     writer.plain(OFFSET, offset.to_string());

@@ -12,7 +12,7 @@ use crate::table::{
 /// A name and a value.
 pub type Header<'a> = (Cow<'a, str>, Cow<'a, str>);
 
-/// The block for a SEND frame. `user-id` is a property only if it names the authenticated `user`.
+/// Builds the header block for a SEND frame. `user-id` is a property only if it names the authenticated `user`.
 pub fn encode<'a>(headers: impl Iterator<Item = Header<'a>>, user: &str) -> Vec<u8> {
     let mut writer = Writer::default();
     for (name, value) in headers {

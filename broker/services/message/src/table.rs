@@ -85,7 +85,7 @@ impl Header<'_> {
         self.tag.is_trusted() || is_among(&DESCRIPTIVE, &self.name)
     }
 
-    /// The lowest wins: native fields, then `MQTT-*` headers, then common names.
+    /// Ranks headers that set the same property. The lowest rank wins: native fields, then `MQTT-*` headers, then common names.
     pub(crate) fn precedence(&self) -> u8 {
         match self.tag {
             Tag::Property => 0,
@@ -94,7 +94,8 @@ impl Header<'_> {
         }
     }
 
-    /// An MQTT field under its common name and in its common unit.
+    /// Converts an `MQTT-*` property header to its cross-protocol name and unit, such as `MQTT-Expiry` (seconds) to `expiration`
+    /// (milliseconds).
     pub(crate) fn to_common(&self) -> Option<Self> {
         let (name, value) = match self.tag {
             Tag::User => return None,
@@ -113,7 +114,7 @@ impl Header<'_> {
         })
     }
 
-    /// Whether this is the mark added by [`with_qos`](crate::with_qos), which no client sees.
+    /// Whether this is the `MQTT-QoS` marker added by [`with_qos`](crate::with_qos), which no client sees.
     pub(crate) fn is_stored_mark(&self) -> bool {
         self.tag == Tag::Property && self.is(MQTT_QOS)
     }

@@ -52,7 +52,7 @@ fn from_stomp(headers: &[(&str, &str)]) -> Vec<u8> {
     )
 }
 
-/// One block for each protocol that can send this as a user header.
+/// Returns one header block for each protocol that can send `name` and `value` as a user header.
 fn from_all(name: &str, value: &str) -> Vec<Vec<u8>> {
     let mut buffer = Vec::new();
     let headers = Some(Table::build(&mut buffer, [(name, Value::Text(value.as_bytes()))]));

@@ -1,11 +1,11 @@
 //! Monitoring, metrics and health checks over HTTP.
 //!
 //! This crate knows no messaging protocol: the frontends and the server add endpoints, metric sources and health checks to a
-//! [`Registry`], which [`serve`] exposes. The crate itself provides `/` (an index), `/healthz`, `/metrics` (Prometheus text)
-//! and process metrics.
+//! [`Registry`], which [`serve`] exposes. The crate itself provides `/` (an index), `/healthz`, `/metrics` (Prometheus text) and
+//! process metrics.
 //!
 //! Everything is bounded: connections, concurrent requests, the size of a request head, an endpoint's run time and a
-//! connection's age (see [`limits`]). A slow reader holds one slot for at most [`limits::CONNECTION_AGE`] plus
+//! connection's age (see [`limits`]). A slow reader holds one slot for at most [`limits::MAX_CONNECTION_AGE`] plus
 //! [`limits::LINGER`], and is then disconnected.
 
 pub mod config;

@@ -7,7 +7,7 @@ use rustix::process::{Resource, getrlimit};
 /// Maximum number of concurrent connections, if the open file limit allows. Further ones wait in the listen backlog.
 pub const MAX_CONNECTIONS: usize = 128;
 
-/// One listener may use at most one in this many of the process's file descriptors.
+/// Divides the open file limit to give one listener's share of file descriptors.
 const OPEN_FILES_DIVISOR: u64 = 32;
 
 /// Returns the connection limit, scaled so that monitoring cannot exhaust the broker's file descriptors.

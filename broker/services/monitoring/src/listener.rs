@@ -53,7 +53,8 @@ impl Serving {
 /// Binds the ports in `config`, and serves `registry` in background tasks until `shutdown` completes. The server then stops
 /// accepting, and responses in progress get [`LINGER`] to finish. Each new connection uses the current value of `tls`.
 ///
-/// Dropping the [`Serving`] stops the server immediately. With both ports off, it serves nothing, which is not an error.
+/// Dropping the [`MonitoringServer`] stops the server immediately. With both ports off, it serves nothing, which is not an
+/// error.
 pub async fn serve<S>(
     config: &AdminConfig,
     tls: Option<watch::Receiver<Arc<rustls::ServerConfig>>>,

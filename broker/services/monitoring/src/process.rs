@@ -50,7 +50,8 @@ pub fn usage() -> Option<Usage> {
     })
 }
 
-/// Since Linux 6.2, the directory's size is the count, which spares listing every connection.
+/// Counts the open file descriptors. Since Linux 6.2, the size of `/proc/self/fd` is that count, which avoids listing the
+/// directory.
 fn open_files() -> u64 {
     match fs::metadata("/proc/self/fd").map_or(0, |directory| directory.len()) {
         0 => fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64),

@@ -24,7 +24,7 @@ use crate::request::{Query, Request};
 const HEALTHZ: &str = "/healthz";
 const METRICS: &str = "/metrics";
 const ROOT: &str = "/";
-/// Probe paths, which never wait behind requests for other paths.
+/// Liveness and readiness probe paths. Each has its own concurrency limit, so it never waits behind requests for other paths.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
 
 /// Handlers by path, each with the path under which it is counted.

@@ -22,7 +22,8 @@ const BATCH_DELAY: Duration = Duration::from_millis(20);
 #[derive(Default)]
 struct Cursor {
     next_seq: u64,
-    /// Sequence of the oldest skipped fence, and the Unix time in milliseconds at which to revisit it.
+    /// Sequence of the oldest connection [`fence`] row that was too recent to remove, and the Unix time in milliseconds at which
+    /// to revisit it.
     fence: Option<(u64, u64)>,
 }
 

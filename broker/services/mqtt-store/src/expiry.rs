@@ -46,8 +46,8 @@ pub(crate) async fn send_heartbeats(store: Weak<Store>, account_streams: Weak<Ac
 }
 
 impl Store {
-    /// Reviews the sessions whose deadline has passed or whose process has failed. The index must be older than this call, since
-    /// the process of a later record may not count as alive yet.
+    /// Publishes the due wills of, and expires, the sessions whose deadline has passed or whose process has failed. `index` must
+    /// have been refreshed before this call, because the process of a later record may not have a heartbeat yet.
     pub(super) async fn review_due(
         self: &Arc<Self>,
         account_streams: &Arc<AccountStreams>,
@@ -180,7 +180,7 @@ impl Store {
                 .await;
         };
         if !has_due_will {
-            // The new record no longer shows when its node failed.
+            // Check now whether a retained will is obsolete, because the updated record will no longer identify the failed node.
             match self.seq_to_replace(account_streams, stored, &original).await {
                 Ok(Some(_)) => {}
                 Ok(None) => record.will = None,
@@ -210,7 +210,7 @@ impl Store {
         }
     }
 
-    /// Deletes a reviewed session if it has expired, and otherwise updates its record.
+    /// Deletes a disconnected session if it has expired, and otherwise stores its updated record.
     async fn finish_review(
         &self,
         account_streams: &AccountStreams,
@@ -253,7 +253,7 @@ impl Store {
             .seq)
     }
 
-    /// Reviews one session after a delay, when its will or expiry is due.
+    /// Waits for `after`, then publishes the will of one offline session or expires it, if that is due.
     pub async fn review_after(
         self: Arc<Self>,
         account_streams: Arc<AccountStreams>,

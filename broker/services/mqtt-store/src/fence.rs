@@ -50,7 +50,8 @@ impl Fence {
             .await
         {
             Err(error) if is_transient(&error) => Err(Error::NotAvailable),
-            // The stream's own limits refuse the old connection too.
+            // Other errors come from the stream's limits, which reject the old connection's writes too, so the fence is not
+            // needed.
             _ => Ok(()),
         }
     }

@@ -45,13 +45,13 @@ pub(crate) struct Index {
     source: Option<(StreamId, Instant)>,
     /// Rows below this sequence have been read.
     pub(super) position: u64,
-    /// Incremented whenever the needs may have changed.
+    /// Incremented whenever `needs` (the messages that sessions still require) may have changed.
     pub(super) version: u64,
     /// Whether the stream has rows that could not be read.
     pub(super) has_gaps: bool,
     pub(super) needs: Needs,
-    /// Includes rows that are not sessions, so that their number equals the stream's. Boxed because B-tree nodes stay half
-    /// empty.
+    /// All rows by sequence, including those that are not sessions, so that the count can be compared with the stream's. Boxed
+    /// because B-tree nodes stay half empty.
     rows: BTreeMap<u64, Box<Row>>,
     by_key: HashMap<Key, u64>,
     /// The deadline and row of each offline session.
@@ -59,13 +59,14 @@ pub(crate) struct Index {
     /// The process and row of each attached session.
     attached: BTreeSet<(u64, u64)>,
     members: BTreeSet<(Box<str>, bool, u64)>,
-    /// By row: unacknowledged messages whose subjects have not been looked up.
+    /// Sequences of each session row's unacknowledged messages that [`Index::pin_deliveries`] has not yet added to `needs`.
     deliveries: BTreeMap<u64, Vec<u64>>,
     journals: journal::Collector,
 }
 
 impl Index {
-    /// After an error, the index must not be used until a refresh succeeds.
+    /// Applies the session rows that were written or removed since the last call. After an error, the index must not be used
+    /// until a refresh succeeds.
     pub(super) async fn refresh(&mut self, store: &Store, account: &str) -> Result<(), Error> {
         let (streams, table) = (&store.streams, store.table(account, &SESSIONS));
         let stream = streams.find(account, SESSIONS.name)?.id();
@@ -206,7 +207,8 @@ impl Index {
         }
     }
 
-    /// Adds the unacknowledged messages below `end` to the needs: a delivery outlives its subscription.
+    /// Adds the sessions' unacknowledged messages below `end` to `needs`, so that they are kept even if their subscription has
+    /// ended.
     pub(super) async fn pin_deliveries(
         &mut self,
         store: &Store,
@@ -285,7 +287,8 @@ impl Index {
         orphans
     }
 
-    /// `None` if a shared subscription has no members; otherwise whether all of them exclude the `a` of `a/#`.
+    /// Returns whether all members of a shared subscription exclude the parent topic (the `a` of `a/#`), or `None` if it has no
+    /// members.
     pub(crate) fn members(&self, filter: &str) -> Option<bool> {
         let (found, excludes_parent, _) = self
             .members

@@ -41,11 +41,11 @@ struct Link {
     seq: u64,
 }
 
-/// A head or a segment.
+/// A journal row: either the head (the session's own row) or a segment of older subscription changes.
 struct Entry<'a> {
     link: Link,
     changes: Vec<Change>,
-    /// Empty in a segment.
+    /// The encoded session record without its subscriptions. Empty in a segment.
     record: &'a [u8],
 }
 
@@ -216,8 +216,8 @@ pub async fn get(sessions: Table<'_>, subject: &str) -> Result<Option<StoredMess
     }
 }
 
-/// Turns a head into a complete record, and leaves other rows unchanged. If its journal has ended meanwhile, returns the current
-/// row.
+/// Converts a journal head to a complete session record by applying its segments, and leaves other rows unchanged. If the
+/// journal has ended meanwhile, returns the session's current row.
 pub(crate) async fn resolve(
     sessions: Table<'_>,
     mut row: StoredMessage,
@@ -247,7 +247,8 @@ pub(crate) async fn resolve(
     Ok(Some(row))
 }
 
-/// Adds the older changes of a chain. Returns false if a segment is missing.
+/// Follows the chain of segments from `link`, and adds their subscription changes for filters that `changes` lacks. Returns
+/// false if a segment is missing.
 async fn read_chain(
     sessions: Table<'_>,
     mut link: Link,
@@ -307,7 +308,7 @@ pub(crate) fn session_of(row: &StoredMessage) -> String {
     }
 }
 
-/// Finds the journals that have ended, given all rows in order.
+/// Garbage collector that finds the journals no session uses any more. It must be given all session rows in order.
 #[derive(Default)]
 pub(crate) struct Collector {
     journals: HashMap<u64, Collected>,

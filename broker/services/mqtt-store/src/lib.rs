@@ -50,6 +50,7 @@ pub trait Connections: Sync {
     /// Closes a connection whose session another connection is taking over.
     fn hand_over(&self, conn: u64);
 
-    /// Reports progress on the deliveries of shared subscriptions. With `is_new`, their pull requests may have been lost.
+    /// Refreshes this worker's members of shared subscriptions. With `reset_requests`, their outstanding pull requests may have
+    /// been lost.
     fn tend(&self, is_new: bool);
 }

@@ -119,7 +119,8 @@ impl Maintenance {
     ) -> Result<(), Error> {
         let account = &*account_streams.account.name;
         let end = store.last_seq_of(account, &MESSAGES).await?;
-        // Groups first: a delivery enters a session's record before it leaves its group.
+        // Read the shared subscription groups before the sessions: a delivery enters a session's record before it leaves its
+        // group, so none is missed.
         let groups = store.groups(account).await?;
         self.index.refresh(store, account).await?;
         // In a cluster, another replica may still have an unreadable session.

@@ -34,7 +34,7 @@ pub struct Message {
     pub was_retained: bool,
     /// Whether it comes from the retained message stream.
     pub is_retained: bool,
-    /// The publisher's mark, if it was recorded for `no_local`.
+    /// Identifies the publishing client, if it has No Local subscriptions.
     pub publisher: Option<u32>,
     /// The response topic, as a subject.
     pub reply: Option<Vec<u8>>,

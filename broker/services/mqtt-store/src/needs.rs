@@ -16,9 +16,9 @@ use crate::subscription::Subjects;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Shape {
-    /// One bit for each `*`. Tokens beyond the last bit count as `>`.
+    /// Bitmask of the token positions that hold `*`. Tokens beyond the 32nd are treated as `>`.
     wildcards: u32,
-    /// Tokens before any `>`.
+    /// Number of tokens before any `>`.
     len: u8,
     has_tail: bool,
     /// Whether subjects that start with `$` are excluded.
@@ -154,12 +154,12 @@ impl Needs {
         }
     }
 
-    /// No message below this sequence is needed.
+    /// Returns the lowest sequence that any session or group needs, or `u64::MAX` if there is none.
     pub(super) fn lowest(&self) -> u64 {
         self.floors.keys().next().copied().unwrap_or(u64::MAX)
     }
 
-    /// No message of the subject below this sequence is needed.
+    /// Returns the lowest sequence needed on `subject`, or `u64::MAX` if no filter matches it.
     pub(super) fn floor(&self, subject: &[u8]) -> u64 {
         self.matching(subject)
             .map(|(_, floor)| floor)

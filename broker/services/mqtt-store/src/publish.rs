@@ -8,8 +8,8 @@ use crate::message::set_topic;
 /// Subjects of API requests, which only a [`Publisher`](mainstem_core::Publisher) can authorize.
 pub const API_PREFIX: &[u8] = b"$JS.";
 
-/// Readers ignore this header's value. In the retained message stream it identifies the process that wrote a client's value.
-/// Wills and values from before format 5 have 1.
+/// Start of the `MQTT-Retain` header, whose value subscribers never see. In the retained message stream, the value is the ID of
+/// the process that stored a client's message. It is 1 for wills and for messages from before format 5.
 const RETAIN_HEADER: &[u8] = b"\r\nMQTT-Retain: ";
 
 /// Whether only servers may publish to the subject. Bridges' connection state topics are exempt.
@@ -56,7 +56,7 @@ pub fn with_writer(headers: &[u8], process: u64) -> Vec<u8> {
     }
 }
 
-/// The process through which a client retained this value.
+/// Returns the ID of the process that stored this retained message, if its headers record one.
 pub(crate) fn writer(headers: &[u8]) -> Option<u64> {
     let value = split(headers)?.1.split(|byte| *byte == b'\r').next()?;
     std::str::from_utf8(value)

@@ -46,11 +46,13 @@ pub struct Extension {
     pub client_id: Option<Box<str>>,
     /// The packet IDs and consumers of shared deliveries that may not be [claimed](crate::claims) yet.
     pub claims: Vec<(u16, Box<str>)>,
-    /// Subject filters, each with the first and last sequence of the retained messages that it has not been sent.
+    /// Unfinished replays of retained messages to new subscriptions: the subject filter, and the first and last sequence still
+    /// to send.
     pub replays: Vec<(Vec<u8>, u64, u64)>,
-    /// Unacknowledged retained messages, which a newer value would remove from their stream.
+    /// Sequences and encoded copies of unacknowledged retained messages, kept here because a newer value would remove them from
+    /// their stream.
     pub copies: Vec<(u64, Vec<u8>)>,
-    /// The publishes that a refusal left unacknowledged. Empty until format 6 is active.
+    /// Publishes that a destination refused and the client is expected to resend. Empty until format 6 is active.
     pub resends: Resends,
     /// The session has ended, and the record remains only for `resends`.
     pub has_ended: bool,

@@ -19,7 +19,7 @@ pub const RESEND_WINDOW_S: u32 = 300;
 const MAX_ENTRIES: usize = 4_096;
 /// Maximum size in the session record. Entries beyond it are dropped.
 const MAX_ENCODED_BYTES: usize = 48 << 10;
-/// A bridge counts the expiry interval down between attempts.
+/// Header left out of the fingerprint, because a bridge counts the expiry interval down between attempts.
 const EXPIRY_HEADER: &[u8] = b"MQTT-Expiry: ";
 
 /// Identifies a publish's content. `sessions` is included because a restore gives all streams new IDs.
@@ -63,7 +63,7 @@ impl Resends {
         }
     }
 
-    /// Called for every publish: any use of a packet ID ends its entry.
+    /// Removes and returns the entry for a packet ID. Called for every publish, since any reuse of the ID invalidates the entry.
     #[inline]
     pub fn take(&mut self, packet_id: u16) -> Option<Attempt> {
         self.0.remove(&packet_id)

@@ -37,7 +37,7 @@ struct Inputs {
 
 #[derive(Default)]
 pub(super) struct Retention {
-    /// The next horizon, and its age in ticks.
+    /// The `horizon` for the next sweep, and the number of ticks since it was recorded.
     next_horizon: Option<(u64, usize)>,
     /// The inputs of the last sweep.
     inputs: Inputs,
@@ -52,7 +52,7 @@ struct Sweep {
     page: Vec<(Box<[u8]>, RangeInclusive<u64>)>,
     cursor: Option<Vec<u8>>,
     is_last_page: bool,
-    /// With backlog limits: the last message to which they have been applied.
+    /// The backlog limits have already been applied up to this message sequence. `None` if there are no limits.
     limited_through: Option<u64>,
     /// Filters that match messages after `limited_through`.
     grown: BTreeSet<Pattern>,
@@ -63,7 +63,8 @@ struct Sweep {
 }
 
 impl Retention {
-    /// `index` must have been refreshed after `groups` and `last_seq` were read.
+    /// Starts or continues a sweep that purges unneeded messages and applies the backlog limits. `index` must have been
+    /// refreshed after `groups` and `last_seq` were read.
     pub(super) async fn tick(
         &mut self,
         store: &Arc<Store>,

@@ -45,7 +45,7 @@ pub(crate) async fn run(store: Weak<Store>) {
     for poll in 1_u32.. {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(store) = store.upgrade() else { return };
-        // A leader drops the requests of a node that it cannot reach, and all of them when its term ends.
+        // A leader drops the pull requests of a node that it cannot reach, and all pull requests when its term ends.
         let mut reset_requests = std::mem::replace(&mut links, store.node.links_opened()) != links;
         for account_streams in store.all_account_streams() {
             let leader = store.streams.leader_and_epoch(&account_streams.messages);

@@ -89,7 +89,7 @@ pub struct AccountStreams {
     pub sessions: StreamRef,
     pub routes: Arc<Routes>,
     pub route: Arc<SessionRoute>,
-    /// The sequence at which this node's feed started.
+    /// The sequence from which this node started reading the message stream for its workers.
     pub feed_start_seq: AtomicU64,
     /// Whether the account may have stored sessions.
     pub has_sessions: AtomicBool,
@@ -150,7 +150,7 @@ pub fn begin_publish<'a>(
 ) -> Result<Publishing<'a>, Error> {
     let is_new = conditions.expected_last_subject_seq == Some(0);
     let is_progress = &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_PROGRESS_BYTES;
-    // Without its fence, the old connection could write once space is freed.
+    // Fences are accepted too: without its fence, a taken-over connection could write once space is freed.
     let is_fence = subject.starts_with(fence::PREFIX.as_bytes());
     match is_progress || is_fence || conditions.msg_id.starts_with(claims::ID_PREFIX.as_bytes()) {
         true => Ok(batch.to_free_space(stream, bytes)),

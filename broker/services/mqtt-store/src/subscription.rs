@@ -53,11 +53,12 @@ impl Options {
         Some(subjects)
     }
 
-    /// The options under which `principal` may have the subscription: `a/#` may lose `a`. `None` if it may not.
+    /// Checks whether `principal` may subscribe to `filter`, and returns `None` if not. Sets `excludes_parent` if it may
+    /// subscribe to `a/#` but not to `a` itself.
     pub fn authorize(self, principal: &Principal, filter: &str) -> Option<Self> {
         let Subjects { group, filters } = Subjects::parse(filter, subject::MAX_TOKENS)?;
         let group = group.as_deref();
-        // One consumer serves all members of a share, so it cannot leave out what one of them is denied.
+        // One consumer serves all members of a shared subscription, so it cannot skip the subjects that one member is denied.
         let overlaps_deny = |filter: &Vec<u8>| {
             group.is_some_and(|group| principal.denies_any_in_group(filter, group, WildcardScope::Topics))
         };

@@ -78,7 +78,7 @@ impl Will {
         subject
     }
 
-    /// Keeps the will from its own session's No Local subscriptions.
+    /// Records the publisher ID in the will's headers, so that its own session's No Local subscriptions skip it.
     pub fn set_publisher(&mut self, mark: u32) {
         let [old, new] = [None, Some(mark)].map(|publisher| {
             mqtt::encode(

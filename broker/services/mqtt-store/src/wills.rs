@@ -69,8 +69,8 @@ impl Store {
         false
     }
 
-    /// The sequence of the retained value that a session's will would replace, or 0. `None` if a node's failure or restart has
-    /// held the will back, and a client has retained a newer value since.
+    /// Returns the sequence of the retained message that a session's will would replace, or 0 if there is none. Returns `None`
+    /// if the will is obsolete: a node failure or restart delayed it, and a client has retained a newer message since.
     pub(crate) async fn seq_to_replace(
         &self,
         account_streams: &AccountStreams,

@@ -223,7 +223,7 @@ impl ArgumentType {
 pub struct Arguments(BTreeMap<&'static str, Value>);
 
 impl Arguments {
-    /// Clients may send other arguments too, which have no effect.
+    /// Whether the broker recognizes this argument name. Clients may send other arguments too, which have no effect.
     pub fn is_known(name: &str) -> bool {
         known(name).is_some()
     }
@@ -365,7 +365,7 @@ impl Arguments {
             .collect()
     }
 
-    /// Returns `None` for a queue created before arguments were supported.
+    /// Reads the arguments from a stream's metadata. Returns `None` for a queue created before arguments were supported.
     pub fn from_metadata(metadata: &Metadata) -> Option<Self> {
         metadata.get(QUEUE_TYPE)?;
         Some(Self::from_strings(
@@ -384,7 +384,8 @@ impl Arguments {
 
     /// Checks that a redeclaration with these arguments is equivalent to the queue's `current` ones.
     pub(crate) fn check_equivalent(&self, queue: &str, current: &Self) -> Result<(), Inequivalent> {
-        // In RabbitMQ, quorum may have been the virtual host's default type.
+        // A declaration without a type matches classic and quorum queues alike: in RabbitMQ, quorum may be the virtual host's
+        // default type.
         let is_default_type = !self.0.contains_key(QUEUE_TYPE) && !current.is_stream();
         let is_exempt = |name| name == CONSUMER_TIMEOUT || (name == QUEUE_TYPE && is_default_type);
         let names = || {

@@ -18,7 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STALE_CHECKS: usize = 10;
 /// Consecutive checks that must find no consumer. A new leader learns of its consumers within half a second.
 const UNUSED_CHECKS: usize = 7;
-/// Checks in a row that must miss an exclusive queue's connection, in case its node is only reconnecting.
+/// Consecutive checks that must find an exclusive queue's owner disconnected before the queue is deleted, in case its node is
+/// only reconnecting.
 const ORPHAN_CHECKS: usize = 30;
 const FAILOVER_DELAY: Duration = Duration::from_secs(1);
 /// Consumer metadata that passes the time of an auto-delete queue's last declaration to the next leader.
@@ -118,7 +119,8 @@ impl Queues {
         self.declaration_times().get(&queue.id()).copied().max(stored)
     }
 
-    /// Frees the name of an exclusive queue whose connection was lost with its node.
+    /// Deletes an existing exclusive queue of the declared name if its owner's connection was lost with its node, so that the
+    /// name can be reused.
     pub(crate) async fn reclaim(
         &self,
         account: &Account,

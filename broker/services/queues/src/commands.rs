@@ -11,8 +11,8 @@ const VERSION: u8 = 1;
 pub enum QueueCommand {
     /// Creates the queue's consumer. A `name` argument marks the declaration of an auto-delete queue.
     CreateConsumer,
-    /// Optionally followed by the stream's ID, and the time (Unix microseconds) from which a declaration keeps the queue. The
-    /// response is empty if the queue was deleted.
+    /// Deletes the queue. Optional arguments: the expected stream ID, and a time (Unix microseconds) such that any declaration
+    /// since then cancels the deletion. The response is empty if the queue was deleted.
     Delete,
     Count,
     Purge,

@@ -85,9 +85,10 @@ struct DeadLetterRoute {
     exchange: Box<str>,
     /// `None`: messages keep their original routing key.
     key: Option<Box<str>>,
-    /// Keeps an unroutable message until a queue is bound for it, instead of dropping it.
+    /// Whether to keep an unroutable message until a queue is bound for it, instead of dropping it.
     keeps_unrouted: bool,
-    /// The queue's owners, if the messages choose the routing key. A policy's exchange does not lift their deny rules.
+    /// The queue's owners, whose deny rules apply to the messages' own routing keys, even if a policy set the exchange. Empty if
+    /// the queue has a fixed dead-letter routing key.
     owners: Vec<Principal>,
 }
 
@@ -105,10 +106,10 @@ struct QueueCopy {
 #[derive(Default)]
 struct Routed {
     copies: Vec<QueueCopy>,
-    /// Its subjects and headers, if it reaches `amq.topic`.
+    /// The subjects and headers with which the dead letter is published, if it reaches `amq.topic`.
     subjects: Subjects,
     headers: Vec<u8>,
-    /// Queues that must not get it by a subject.
+    /// Queues to skip when routing by subject, because they get a direct copy or would form a cycle.
     exclude: Vec<StreamId>,
 }
 
@@ -150,7 +151,8 @@ impl Queues {
         }
     }
 
-    /// Implements [`StreamEvents::on_dead_messages`](mainstem_streams::StreamEvents::on_dead_messages).
+    /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published): passes publish outcomes to the topic
+    /// service.
     pub fn on_dead_messages(&self, queue: &StreamRef, cause: Cause, count: u64) {
         // Expiry from a delay queue is not a death.
         if !delays::is_delay_queue(queue) {
@@ -167,7 +169,8 @@ impl Queues {
         })
     }
 
-    /// Implements [`StreamEvents::dead_letters`](mainstem_streams::StreamEvents::dead_letters).
+    /// Implements [`StreamEvents::unpack`](mainstem_streams::StreamEvents::unpack): visits a Kafka batch's records as native
+    /// messages, and counts the unreadable ones.
     pub fn dead_letters(self: &Arc<Self>, letters: DeadLetters) {
         let queues = Arc::clone(self);
         tokio::spawn(async move { queues.process_dead_letters(letters).await });
@@ -218,7 +221,8 @@ impl Queues {
                 let mut publication = routes.send(&Message { id: &id, ..message });
                 copied_bytes +=
                     usize::from(message.is_carbon_copy) * (message.headers.len() + message.payload.len());
-                // A letter cannot be refused, so copies beyond the limit go one at a time.
+                // A dead letter cannot be refused, so `CC` copies beyond `MAX_COPIED_BYTES` are stored one at a time to bound
+                // memory.
                 if !message.is_carbon_copy || copied_bytes <= MAX_COPIED_BYTES {
                     publications.push(publication);
                 } else if publication.stored().await.is_ok() {
@@ -440,7 +444,8 @@ async fn copies_to(
 }
 
 impl DeadLetterRoute {
-    /// `None` if the queue is gone, or its dead-lettering was removed or is suspended.
+    /// Reads a queue's dead-letter settings. Returns `None` if the queue was deleted, or its dead-lettering was removed or is
+    /// suspended.
     fn new(queues: &Queues, streams: &Streams, stream: &StreamRef) -> Option<Self> {
         if queues.review_dead_letters(stream) {
             return None;

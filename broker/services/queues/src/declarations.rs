@@ -189,7 +189,7 @@ impl Queues {
         Ok(topology.delete(name, if_unused).await?)
     }
 
-    /// The caller has checked that a destination queue exists.
+    /// Adds a binding if the principal is permitted to. The caller has checked that a destination queue exists.
     pub async fn bind(
         &self,
         principal: &Principal,

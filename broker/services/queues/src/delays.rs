@@ -61,7 +61,8 @@ pub(crate) fn remaining(block: &[u8]) -> Duration {
     Duration::from_millis(due_ms(block).unwrap_or(0).saturating_sub(now_ms()))
 }
 
-/// The remaining delay that selects the next queue for a message leaving `queue`; `None` if it needs no further queue.
+/// Returns the remaining delay that selects the next delay queue for a message leaving `queue`; `None` if it needs no further
+/// queue.
 pub(crate) fn next_ms(queue: &str, block: &[u8], left: Duration) -> Option<u64> {
     let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
     let waited_ms = queue.strip_prefix(NAME_PREFIX).and_then(|step| step.parse().ok());
@@ -90,7 +91,7 @@ impl Queues {
     /// Finds or creates the first delay queue for `left_ms`.
     ///
     /// # Errors
-    /// As [`Queues::queue`].
+    /// As [`Queues::resolve_queue`].
     pub async fn get_or_create_delay_queue(
         &self,
         account: &str,

@@ -14,7 +14,7 @@ pub struct DeliveryId {
     pub seq: u64,
     pub consumer_seq: u64,
     pub delivered: u64,
-    /// The default if the leader runs an older version.
+    /// The Raft group and term of the leader that made the delivery. Left at its default if the leader runs an older version.
     pub lead: Leadership,
 }
 

@@ -86,14 +86,14 @@ pub fn confirmation_filter(kind: ReaderKind, process_id: u64, conn: u64) -> Stri
     format!("{front}.*.{process_id:016x}.{conn}.*.*")
 }
 
-/// The connection ID and confirmation number of a run, if it is a confirmation.
+/// Returns the connection ID and confirmation number if the run contains a confirmation of an acknowledgement.
 pub fn find_confirmation(run: &Run<'_>) -> Option<(u64, u64)> {
     let mut entries = run.entries.iter();
     entries.find_map(|entry| parse_confirmation(run.subject, run.reply(entry), run.body(entry)))
 }
 
-/// A confirmation has no body and no reply subject. That distinguishes it from a no-responders status or an [`InboxNotice`] on
-/// the same subject.
+/// Parses the connection ID and number of an acknowledgement's confirmation. A confirmation has no body and no reply subject,
+/// unlike a no-responders status or an [`InboxNotice`] on the same subject.
 fn parse_confirmation(subject: &[u8], reply: &[u8], body: &[u8]) -> Option<(u64, u64)> {
     if !reply.is_empty() || !body.is_empty() {
         return None;
@@ -131,7 +131,8 @@ impl Inboxes {
         }
     }
 
-    /// Implements [`StreamEvents::deliver`](mainstem_streams::StreamEvents::deliver).
+    /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published): passes publish outcomes to the topic
+    /// service.
     pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
         let account = self.node.accounts.get_or_create(&to.account);
         let mut injection = Injection::new(&account).gated(&self.gate);

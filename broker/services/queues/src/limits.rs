@@ -95,14 +95,14 @@ fn ns(ms: u64) -> u64 {
     ms.saturating_mul(MS.as_nanos() as u64).min(MAX_DURATION_NS)
 }
 
-/// Implements [`StreamEvents::queue_policy`](mainstem_streams::StreamEvents::queue_policy).
+/// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published): passes publish outcomes to the topic
+/// service.
 pub fn policy_of(config: &StreamConfig) -> QueuePolicy {
     let arguments = Arguments::effective(&config.metadata).filter(|_| names::is_queue_name(&config.name));
     arguments.map_or_else(QueuePolicy::default, |arguments| arguments.policy())
 }
 
-/// A message's TTL for [`StreamEvents::message_ttl_ns`](mainstem_streams::StreamEvents::message_ttl_ns). As in RabbitMQ,
-/// `expiration` is in milliseconds.
+/// Returns a message's own TTL from its header block. As in RabbitMQ, `expiration` is in milliseconds.
 pub fn message_ttl_ns(block: &[u8]) -> Option<u64> {
     if block.is_empty() {
         return None;
@@ -110,8 +110,8 @@ pub fn message_ttl_ns(block: &[u8]) -> Option<u64> {
     mainstem_message::ttl_ms(block).map(ns)
 }
 
-/// Makes a queue's length limits count only ready messages, and only the bodies of those from `next_seq` on. Before format 5,
-/// the stream's own limits stay.
+/// Makes a queue's length limits count only ready messages, and its byte limit count only message bodies from `next_seq` on.
+/// Before format 5, the stream's own limits apply instead.
 pub(crate) async fn refine_limits(
     streams: &Streams,
     config: &mut StreamConfig,

@@ -29,8 +29,8 @@ impl Queues {
         arguments.is_some_and(|arguments| arguments.dead_letters_rejected())
     }
 
-    /// Publishes to such a queue, and calls `on_outcome` with the result and `ticket`, in the form of [stream
-    /// events](mainstem_streams::StreamEvents::published). A rejected message is dead-lettered first.
+    /// Publishes to a `reject-publish-dlx` queue, and calls `on_outcome` with a [`Published`] that holds the result and
+    /// `ticket`. A rejected message is dead-lettered first.
     pub fn publish_or_dead_letter(
         self: &Arc<Self>,
         runtime: &Handle,

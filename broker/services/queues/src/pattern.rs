@@ -40,7 +40,7 @@ impl Pattern {
             }
             Err(error) => error,
         };
-        // The idiom for "does not contain".
+        // Rewrites `^((?!x).)*$`, the usual idiom for "does not contain x", as one top-level look-ahead.
         let absent = text
             .strip_prefix("^((?!")
             .and_then(|rest| rest.strip_suffix(").)*$"));
@@ -55,7 +55,7 @@ impl Pattern {
             let Some(&(opening, looks_behind, expected)) =
                 ASSERTIONS.iter().find(|(opening, ..)| group.starts_with(opening))
             else {
-                // Flags would not carry over to the next step.
+                // Inline flags such as `(?i)` are unsupported, because each part of the pattern is compiled separately.
                 if group.starts_with("(?") && !group.contains(':') {
                     return None;
                 }

@@ -32,13 +32,14 @@ pub(crate) const POLICY_STREAM: &str = reserved::POLICIES;
 /// Queue metadata: the key for the applied policy's name, and the key prefix for its arguments.
 const APPLIED_KEY: &str = "mainstem.policy";
 const ARGUMENT_KEY_PREFIX: &str = "mainstem.policy.";
-/// The user who set that policy.
+/// Queue metadata key for the user who set the applied policy.
 const OWNER_KEY: &str = "mainstem.policy_owner";
-/// The limit of a quorum queue for which neither an argument nor a policy sets one. Older queues have none.
+/// Metadata key and value of the delivery limit for a quorum queue that gets none from an argument or a policy. Older queues
+/// lack the key.
 pub(crate) const DEFAULT_DELIVERY_LIMIT: (&str, &str) = ("mainstem.queue.default_delivery_limit", "20");
 const DEFAULT_CONSUMER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const ALTERNATE: &str = "alternate-exchange";
-/// Keys that correspond to no queue argument.
+/// Policy definition keys that correspond to no queue argument.
 const OTHER_KEYS: [&str; 4] = [
     ALTERNATE,
     "federation-upstream",
@@ -97,7 +98,7 @@ pub enum PolicyError {
 /// A validated policy with its compiled pattern.
 struct Rule {
     pattern: Pattern,
-    /// Only queues of this type.
+    /// Restricts the policy to queues of this type.
     queue_type: Option<&'static str>,
     arguments: Arguments,
 }
@@ -129,7 +130,7 @@ impl ExchangePolicies {
 }
 
 impl Policy {
-    /// Whether a node before format 5 would ignore it.
+    /// Whether the policy uses a feature that makes nodes older than format 5 ignore it.
     fn needs_format_5(&self, rule: &Rule) -> bool {
         rule.pattern.has_assertions()
             || rule.arguments.get(CONSUMER_TIMEOUT).is_some()

@@ -25,7 +25,8 @@ pub fn subject_by_priority(streams: Option<&Streams>, stream: &StreamRef, priori
     }
 }
 
-/// Implements [`StreamEvents::priority_subjects`](mainstem_streams::StreamEvents::priority_subjects).
+/// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published): passes publish outcomes to the topic
+/// service.
 pub fn priority_subjects(config: &StreamConfig) -> Vec<Box<str>> {
     let arguments = Arguments::from_metadata(&config.metadata).filter(|_| names::is_queue_name(&config.name));
     let highest = arguments.map_or(0, |arguments| arguments.max_priority());

@@ -34,7 +34,7 @@ use crate::suspension::{self, Suspensions};
 /// The name of each queue stream's single consumer.
 pub const CONSUMER: &str = "queue";
 
-/// A message is redelivered if its reader has neither settled it nor renewed its claim for so long.
+/// A message is redelivered if its reader neither acknowledges it nor reports progress for this long.
 const ACK_WAIT_NS: i64 = 1_800_000_000_000;
 /// Maximum pending pull requests per queue.
 const MAX_WAITING: i64 = 65_536;

@@ -101,7 +101,7 @@ pub(crate) fn mark(metadata: &mut Metadata) {
     metadata.insert(STREAM_QUEUE_KEY.into(), "true".into());
 }
 
-/// A number with `Y`, `M`, `D`, `h`, `m` or `s`: years, months of 30 days, days, hours, minutes, seconds.
+/// Parses an interval such as `7D` into nanoseconds. The units are `Y`, `M` (30 days), `D`, `h`, `m` and `s`.
 pub(crate) fn interval_ns(text: &str) -> Option<u64> {
     const DAY: u64 = 24 * 3600;
     let (unit, number) = (text.chars().last()?, text.get(..text.len().checked_sub(1)?)?);
@@ -141,7 +141,7 @@ impl StreamCursor {
         offset: Offset,
         filter: StreamFilter,
     ) -> Self {
-        // Resolved now: the client may publish as soon as its subscription is confirmed.
+        // Resolve the offset before spawning the task: the client may publish as soon as its subscription is confirmed.
         let end = streams
             .tail(stream.account(), stream.name(), 1)
             .map(|tail| tail.last_seq());

@@ -1,5 +1,5 @@
-//! Suspends forwarding whose owners have lost the permission for it. Only the owners are stored: each node decides by its
-//! own configuration, at the start and after a reload.
+//! Suspends bindings, dead-lettering and durable subscriptions whose owners have lost the permission for them. Only the owners
+//! are stored: each node decides by its own configuration, at startup and after a reload.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(crate) struct Suspensions {
     principals: Mutex<HashMap<(String, String), Option<Principal>>>,
     subscriptions: Suspended,
     dead_letters: Suspended,
-    /// By account.
+    /// Each account's policies that set alternate exchanges.
     exchange_policies: ArcSwap<HashMap<Arc<str>, Arc<ExchangePolicies>>>,
 }
 
@@ -63,7 +63,8 @@ impl Suspended {
         self.queues.load().contains(&queue)
     }
 
-    /// `decide` gets the old state. It runs under the lock, so that an older decision never replaces a newer one.
+    /// Sets whether `queue` is suspended to the result of `decide`, which gets the old state, and returns it. `decide` runs
+    /// under the lock, so that an older decision never replaces a newer one.
     fn update(&self, queue: StreamId, decide: impl FnOnce(bool) -> bool) -> bool {
         let _writer = self.writer.lock();
         let was_suspended = self.contains(queue);
@@ -248,7 +249,8 @@ impl Queues {
         permits: impl Fn(&Principal) -> bool,
     ) -> Option<Owners> {
         let mut principals = self.suspensions.principals(queue.account(), &owners);
-        // A queue that forwards nothing needs no permission, even if its owners were deleted.
+        // An unauthenticated principal passes only checks that need no permission, so a queue that forwards nothing is not
+        // suspended even if its owners were deleted.
         principals.push(Principal::unauthenticated(
             self.suspensions.node.accounts.global(),
         ));
@@ -284,7 +286,7 @@ impl Queues {
         })
     }
 
-    /// Records that `user` has declared the queue's forwarding too. Before format 4, the owners stay as they are.
+    /// Adds `user` to the owners of the queue's dead-lettering and subscriptions. Before format 4, the owners stay as they are.
     pub(crate) async fn add_owner(&self, queue: &StreamRef, user: Option<&str>) -> Result<(), Error> {
         let streams = self.streams()?;
         let metadata = streams

@@ -23,7 +23,8 @@ pub enum VhostError {
 }
 
 impl Queues {
-    /// Does nothing on a broker that requires authentication, where the configuration defines the accounts.
+    /// Creates a virtual host. Does nothing on a broker that requires authentication, where the configuration defines the
+    /// accounts.
     pub async fn create_vhost(&self, name: &str) -> Result<(), VhostError> {
         if self.suspensions.access.users().is_required() || self.enter_vhost(name).is_some() {
             return Ok(());

@@ -89,7 +89,8 @@ impl Buffered {
 }
 
 impl Routes {
-    /// Copies a message and charges it to the account. `is_early` also counts it in [`Routes::early_publishes`].
+    /// Copies a message and charges its size to the account's buffer. `is_early` marks a publish that arrived while the routing
+    /// table was not current, and counts it in [`Routes::early_publishes`].
     pub(crate) fn buffer(
         self: &Arc<Self>,
         message: &Message<'_>,

@@ -75,7 +75,8 @@ fn has_replies(run: &Run<'_>) -> bool {
 /// Stores what a stream captures. A message with a reply subject is a JetStream publish.
 pub(crate) struct StreamTap {
     to: Ingest,
-    /// The last run was staged, so the account's backpressure applies.
+    /// Whether the last run's messages were buffered for other destinations or for a batch, so that the account's backpressure
+    /// applies.
     is_staging: AtomicBool,
 }
 
@@ -86,7 +87,7 @@ pub(crate) enum AckPath {
     Plain,
     /// Acknowledged once their other destinations have stored them too.
     Staged,
-    /// Staged because the table is not current.
+    /// As `Staged`, but because the routing table is not current, so the other destinations are not known yet.
     Early,
 }
 
@@ -109,7 +110,7 @@ impl Ingest {
         let table = self.routes.table.load();
         match is_current {
             false => AckPath::Early,
-            // A plain PubAck must not overtake those of early publishes.
+            // A plain PubAck must not overtake those of publishes that were staged while the routing table was not current.
             true if table.has_other_destinations(subject)
                 || self.routes.early_publishes.load(Ordering::Relaxed) > 0 =>
             {
@@ -150,7 +151,8 @@ impl Ingest {
         Ok(())
     }
 
-    /// Keeps a message for its other destinations. The caller sets the reply subject.
+    /// Buffers a message until its capturing stream has stored it, for delivery to its other destinations. The caller sets the
+    /// reply subject.
     pub(crate) fn staged(
         &self,
         message: &Message<'_>,

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 /// The destinations that have committed a message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Committed {
-    /// Sorted when it comes from [`Copies::committed`].
+    /// The streams that have the message. Sorted when returned by [`Copies::committed`].
     Streams(Vec<StreamId>),
     All,
 }

@@ -9,7 +9,7 @@ use mainstem_streams::{DeadLetter, Error, StreamRef};
 
 use crate::Message;
 
-/// One copy of a message.
+/// The stream, subject and headers with which one copy of a routed message is stored.
 pub struct Target {
     pub stream: StreamRef,
     /// The subject that the copy is stored under.

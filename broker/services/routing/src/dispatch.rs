@@ -47,7 +47,7 @@ pub(crate) fn collector() -> &'static Arc<dyn Collector> {
 }
 
 impl Routes {
-    /// Adds the message's copies to this thread's batch. Returns the waiter if there are no copies.
+    /// Adds the message's copies to this thread's batch. Returns the waiter, for the caller to complete, if there are no copies.
     pub(crate) fn dispatch<'w>(
         &self,
         message: &Message<'_>,
@@ -123,7 +123,7 @@ impl Routes {
             .flatten();
         let (format_2, format_4) = match streams {
             Some(streams) if message.id.is_empty() && chains.is_none() => (streams.try_format_2(), None),
-            // Saving a single copy is not worth activating a format, which rules out a downgrade.
+            // Sharing one record between only two destinations is not worth activating format 4, which rules out a downgrade.
             Some(streams) if targets.len() > 2 || chains.is_some() => (None, streams.try_format_4()),
             _ => (None, None),
         };
@@ -209,7 +209,8 @@ impl Routes {
         config.is_some_and(|config| config.max_bytes > 0 && bytes as i64 > config.max_bytes)
     }
 
-    /// Keeps a copy for a queue that dead-letters what it refuses. All such copies share `payload`.
+    /// Returns a ticket that turns the copy into a dead letter if its queue is full, or `None` if the queue does not dead-letter
+    /// refusals. All such dead letters share `payload`.
     fn overflow_ticket(
         &self,
         ticket: &[u8],

@@ -1,4 +1,4 @@
-//! Counting and logging copies that were not stored.
+//! Counts and logs failures to store a routed message in a destination stream.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 const LABELS: [&str; 5] = ["unavailable", "full", "too_large", "refused", "cycle"];
 
-/// In the order of [`LABELS`].
+/// The category of a failure to store a routed message. Variants are in the order of [`LABELS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailureReason {
     Unavailable,
@@ -56,7 +56,8 @@ pub fn is_transient(error: &Error) -> bool {
 pub(crate) struct Failures(Mutex<[(u64, Option<Instant>); LABELS.len()]>);
 
 impl Failures {
-    /// `stream` is `None` if the message failed before it had destinations.
+    /// Counts a failure to store a routed message, and logs it at most once per [`LOG_INTERVAL`] for each reason. `stream` is
+    /// `None` if the message failed before it had destinations.
     pub(crate) fn record(&self, account: &str, stream: Option<&str>, error: &Error) {
         let (total, logged) = &mut self.0.lock()[FailureReason::of(error) as usize];
         *total += 1;

@@ -45,7 +45,7 @@ impl Forwarded {
     }
 }
 
-/// After an error, resume from the same messages or from any earlier position.
+/// A failure to forward a batch. The caller may resume from the same messages or from any earlier position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     #[error("the owner may not publish to the subject")]
@@ -143,7 +143,8 @@ pub struct Forwarder {
     routes: Arc<Routes>,
     source: StreamId,
     chains: Chains,
-    /// A message was not submitted, so later ones could advance a destination's mark past it.
+    /// Set when a message could not be submitted. Later messages are then refused, since they could advance a destination's last
+    /// forwarded sequence past it.
     has_gap: bool,
     gate: Arc<BackpressureGate>,
 }

@@ -43,7 +43,7 @@ pub(crate) struct ReceiptCollector {
     pub(crate) done: Box<dyn FnOnce(Vec<Receipt>) + Send>,
 }
 
-/// A copy of a message. Publishers pause while their account holds too many.
+/// An owned copy of a message, kept until its batch is complete. Publishers pause while their account holds too many.
 pub struct HeldMessage(Buffered);
 
 impl HeldMessage {
@@ -65,6 +65,8 @@ impl Ingest {
         &self.routes.shared.runtime
     }
 
+    /// Copies a message into the account's buffer.
+    ///
     /// # Errors
     /// The account's buffer is full.
     pub fn hold(&self, message: &Message<'_>) -> Result<HeldMessage, Error> {

@@ -13,11 +13,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Routes;
 
-/// Early enough for the rest of the lease to outlast an election.
+/// Age at which a lease is renewed: early enough for the rest of the lease to outlast an election.
 const RENEW_AFTER: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
-/// A standalone node only ever waits for its routes to load.
+/// Time limit for [`Routes::ready`] on a standalone node, which only waits for its routes to load.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Lease {

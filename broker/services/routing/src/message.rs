@@ -13,7 +13,7 @@ pub struct Message<'a> {
     /// A header block of `mainstem-message`, or empty.
     pub headers: &'a [u8],
     pub payload: &'a [u8],
-    /// Unless empty, each destination stores one message with this ID within its duplicate window.
+    /// Deduplication ID. Unless it is empty, each destination stores only one message with this ID within its duplicate window.
     pub id: &'a [u8],
     /// Published with QoS 1 or an equivalent, so MQTT sessions store it.
     pub at_least_once: bool,

@@ -15,7 +15,8 @@ use crate::router::Shared;
 
 pub(crate) type Outcome = Result<Stored, Error>;
 
-/// Success. A message has no single sequence across its destinations.
+/// The outcome reported for a stored message. Its sequence is 0, because a message has no single sequence across its
+/// destinations.
 pub(crate) const SUCCESS: Stored = Stored {
     seq: 0,
     duplicate: false,
@@ -64,7 +65,8 @@ impl Waiter<'_> {
     }
 }
 
-/// The ticket of a plain JetStream publish is its reply subject. All others start with a byte that subjects cannot contain.
+/// First byte of every routing ticket. The ticket of a plain JetStream publish is its reply subject, which cannot contain this
+/// byte.
 const ESCAPE: u8 = b' ';
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,7 +242,8 @@ impl Shared {
         }
     }
 
-    /// The ticket for the first step of a JetStream publish.
+    /// Registers a JetStream publish that goes to its other destinations once its own stream has stored it, and returns the
+    /// ticket for that first write.
     pub(crate) fn stage(&self, staged: Staged) -> Vec<u8> {
         let mut in_flight = self.in_flight.lock();
         in_flight.last_id += 1;
@@ -351,7 +354,8 @@ impl Shared {
         }
     }
 
-    /// Counts and logs a failed copy. A copy for a destination that has since been deleted counts as a success.
+    /// Counts and logs a failure to store a routed message in `stream`, and returns the outcome. If the stream has since been
+    /// deleted, the outcome becomes a success.
     fn record_failure(&self, account: &str, stream: &str, outcome: Outcome) -> Outcome {
         let is_deleted = || {
             self.streams()
@@ -453,7 +457,7 @@ fn notify_waiter(waiter: Waiter<'_>, outcome: Outcome) -> Option<FrontResponse<'
             stored,
             total,
         } => {
-            // A plain refusal would promise that nothing was stored.
+            // A plain refusal would wrongly promise that nothing was stored, although the capturing stream has the message.
             let partial = |error| match FailureReason::of(&error) {
                 FailureReason::Unavailable => Error::OutcomeUnknown,
                 _ => Error::StoreBroken(

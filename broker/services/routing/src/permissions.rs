@@ -8,7 +8,8 @@ use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_streams::CAPTURES_KEY;
 use mainstem_streams::config::{StreamConfig, StreamSource, SubjectTransform};
 
-/// Whether no deny rule covers what these filters select from the stream. Without a filter, they select everything.
+/// Whether the principal may read all that `filters` select from the stream, that is, no deny rule overlaps it. Without a
+/// filter, the whole stream is checked.
 pub fn may_read(
     principal: &Principal,
     filters: &[&str],
@@ -63,7 +64,7 @@ pub fn subjects(stream: &StreamConfig) -> Vec<Vec<u8>> {
     subjects
 }
 
-/// A subject transform must neither reveal a denied subject nor write to one.
+/// Whether the principal may use a subject transform: it must neither reveal a denied subject nor write to one.
 pub fn may_transform(principal: &Principal, stream: &StreamConfig, transform: &SubjectTransform) -> bool {
     may_read(principal, &[transform.filter()], || {
         Some(Arc::new(stream.clone()))

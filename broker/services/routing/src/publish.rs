@@ -26,7 +26,7 @@ pub struct Sender<'a> {
     pub routes: Option<&'a Arc<Routes>>,
     /// The reference-counted buffer that contains the payload, if there is one.
     pub buffer: Option<&'a Bytes>,
-    /// A binding led the message to its subject, so the rights of the binding's owner apply instead of the client's.
+    /// Set if a binding routed the message to this subject, so the rights of the binding's owner apply instead of the client's.
     pub is_delegated: bool,
 }
 
@@ -42,8 +42,7 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Requests a single outcome through [`StreamEvents::published`](mainstem_streams::StreamEvents::published), once all
-/// destinations have responded.
+/// A request for one outcome, sent to `front` as a stream event with `ticket`, once all destinations have responded.
 #[derive(Clone, Copy)]
 pub struct Ack<'a> {
     pub front: FrontId,
@@ -90,7 +89,7 @@ pub fn publish_live(sender: Sender<'_>, message: &Message<'_>) -> Result<Authori
 }
 
 impl Authorized {
-    /// For a retransmission, which live subscribers have already received.
+    /// Authorizes a retransmission without publishing it, since live subscribers have already received it.
     ///
     /// # Errors
     /// The client may not publish to the subject.
@@ -102,7 +101,7 @@ impl Authorized {
             .ok_or(Forbidden)
     }
 
-    /// The second half of [`publish`], with the same result.
+    /// Sends the message to its durable destinations: the second half of [`publish`]. Returns false if no destination stores it.
     pub fn store(&self, sender: Sender<'_>, message: &Message<'_>, ack: Option<Ack<'_>>) -> bool {
         self.submit(
             sender,
@@ -246,7 +245,7 @@ impl Routes {
         }
     }
 
-    /// Adds the live copy, and returns the message as it must then be stored.
+    /// Adds the copy for live subscribers to `injection`, and returns the message with the flags under which it must be stored.
     pub(crate) fn push_live<'a>(
         self: &Arc<Self>,
         injection: &mut Injection,

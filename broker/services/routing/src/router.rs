@@ -83,7 +83,7 @@ impl Router {
         self.shared.overflow.get_or_init(|| overflow);
     }
 
-    /// Called when a reload disables streams.
+    /// Removes all accounts' routes. Called when a reload disables streams.
     pub fn close(&self) {
         let accounts = std::mem::take(&mut *self.accounts.lock());
         accounts.values().for_each(|routes| routes.close());
@@ -105,13 +105,13 @@ impl Router {
         &self.shared.runtime
     }
 
-    /// See [`StreamEvents::stream_changed`].
+    /// Updates the subjects that a stream captures, after it was created, changed or deleted (`config` is `None`).
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         self.routes(stream.account())
             .capture(stream, config.map(|config| &config.subjects[..]));
     }
 
-    /// See [`StreamEvents::catch_up`].
+    /// Returns a future that waits until the routes stored in `stream`, if any, apply on this node.
     pub fn catch_up(&self, stream: &StreamRef) -> BoxFuture<'static, Result<(), Error>> {
         let table = self.routes(stream.account()).table.load_full();
         let source = table.sources.iter().find(|(id, _)| *id == stream.id()).cloned();
@@ -125,12 +125,12 @@ impl Router {
         })
     }
 
-    /// See [`StreamEvents::published`]. Publishers receive their outcomes as stream events, under their own frontend's ID.
+    /// Handles the outcomes of routed copies. Publishers receive their outcomes as stream events, under their own frontend's ID.
     pub fn published(&self, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         self.shared.published(account, outcomes);
     }
 
-    /// Copies that were not stored since the start, by reason.
+    /// Failures to store a routed message in a destination since startup, by reason.
     pub fn failures(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.shared.failures.counts()
     }

@@ -26,7 +26,7 @@ pub struct Routes {
     pub(crate) lease: Lease,
     /// Messages that wait for the table to be current.
     pub(crate) held: Backlog,
-    /// JetStream publishes that their stream has committed.
+    /// JetStream publishes that their capturing stream has committed, and that still have to reach their other destinations.
     pub(crate) committed: Backlog,
     pub(crate) buffered_bytes: AtomicUsize,
     /// JetStream publishes in flight that arrived while the table was not current.

@@ -38,7 +38,7 @@ impl<T: Clone> Value for List<T> {
 #[derive(Clone)]
 struct Route {
     destination: Arc<dyn Destination>,
-    /// A leading wildcard does not match `$` subjects.
+    /// Whether the filter starts with `$`. Only such routes match `$` subjects; a leading wildcard does not.
     matches_system: bool,
 }
 
@@ -104,7 +104,7 @@ impl Table {
         self.sessions_may_match(subject) || !self.destinations(subject).is_empty()
     }
 
-    /// The copies of a message, one per stream, and the first refusal of a destination.
+    /// Returns the copies of a message, one per destination stream, and the first refusal of a destination.
     pub(crate) fn resolve(&self, message: &Message<'_>) -> (Vec<Target>, Result<(), Error>) {
         let (mut targets, mut result) = (Vec::new(), Ok(()));
         let subject = message.subject;

@@ -18,7 +18,8 @@ use crate::{Message, Routes};
 
 pub const UNDELIVERABLE_STREAM: &str = reserved::UNDELIVERABLE;
 const SUBJECT: &str = "$MAINSTEM.undeliverable";
-/// The stream gets the first size that the account can reserve. When it is full, its oldest messages are dropped.
+/// Candidate `max_bytes` values for the quarantine stream, which gets the first that the account can reserve. When it is full,
+/// its oldest messages are dropped.
 const SIZES: [i64; 3] = [64 << 20, 4 << 20, 256 << 10];
 /// Maximum distinct causes remembered for log deduplication.
 const MAX_CAUSES: usize = 1_024;
@@ -78,7 +79,8 @@ impl UndeliverableStats {
         }
     }
 
-    /// Includes zeros: Prometheus cannot see the first increase of a series that starts at 1.
+    /// Returns the count for each source and outcome, including zeros: Prometheus cannot see the first increase of a series that
+    /// starts at 1.
     pub(crate) fn counts(&self) -> Vec<(&'static str, &'static str, u64)> {
         let mut counts = self.counts.lock();
         for source in ["bridge", "mqtt"] {
@@ -123,7 +125,7 @@ impl Routes {
     async fn store_undeliverable(&self, item: &Undeliverable<'_>) -> Result<(), Error> {
         let streams = self.shared.streams().ok_or(Error::NotAvailable)?;
         let stream = get_or_create_stream(&streams, &self.account.name).await?;
-        // One message must not displace all others.
+        // Truncate the payload to a quarter of the stream's size, so that one message cannot displace all others.
         let max_payload = streams
             .config(&self.account.name, UNDELIVERABLE_STREAM)
             .and_then(|config| usize::try_from(config.max_bytes / 4).ok())

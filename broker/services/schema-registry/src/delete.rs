@@ -35,7 +35,7 @@ impl Scope {
         Ok(version)
     }
 
-    /// A context exists only through its subjects, so this just removes its settings.
+    /// Deletes an empty context. A context exists only through its subjects, so this just removes its settings.
     pub async fn delete_context(&self, context: &str) -> Result<(), Error> {
         let name = format!(":.{}:", context.trim_matches(':').trim_start_matches('.'));
         let name = Right::Configure.check(&self.principal, &name)?.to_owned();
@@ -130,7 +130,8 @@ fn delete_version(state: &State, name: &str, version: VersionId, permanent: bool
     Ok((vec![row], version))
 }
 
-/// A soft-deleted schema can still be read by ID, so its references prevent a permanent delete.
+/// Fails if another schema references the subject or version. A soft-deleted schema can still be read by ID, so its references
+/// prevent a permanent delete.
 fn check_unreferenced(state: &State, name: &str, version: Option<u32>, permanent: bool) -> Result<(), Error> {
     let mut referrers = state.referrers(name, version).into_iter();
     if !referrers.any(|(other, entry)| (permanent || !entry.deleted) && (version.is_some() || other != name))

@@ -49,7 +49,7 @@ impl Definition {
 pub struct Reference {
     pub name: String,
     pub subject: String,
-    /// -1 is replaced by the latest version at registration.
+    /// The referenced version. -1 is replaced by the latest version at registration.
     pub version: i32,
 }
 

@@ -97,8 +97,8 @@ impl Scope {
             .to_owned())
     }
 
-    /// The leader of the registry's stream, if it is another node. Writes succeed on any node, but under contention the leader's
-    /// always win.
+    /// Returns the leader of the registry's stream, if it is another node. Writes succeed on any node, but under contention the
+    /// leader's writes always win.
     pub fn remote_leader(&self) -> Option<u64> {
         let streams = self.store.streams().ok()?;
         match streams.leader_location(&streams.find(&self.store.account, STREAM).ok()?) {

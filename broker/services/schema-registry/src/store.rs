@@ -94,7 +94,8 @@ pub struct Store {
     /// Keeps this node's writers from conflicting with each other.
     writer: tokio::sync::Mutex<()>,
     recent_until: Mutex<Instant>,
-    /// The stream and sequence that the followers on all nodes are known to have reached.
+    /// The stream and sequence that the schema validators ([`Follower`](crate::Follower)s) on all nodes are known to have
+    /// reached.
     enforced: Mutex<Option<(StreamId, u64)>>,
 }
 
@@ -273,8 +274,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Waits until the followers on all nodes have seen the latest write. Followers cannot read the stream on a miss, so this
-    /// must precede the response to the client.
+    /// Waits until the [`Follower`](crate::Follower) validators on all nodes have seen the latest write. They cannot read the
+    /// stream on a miss, so this must precede the response to the client.
     async fn notify_followers(&self) -> Result<(), Error> {
         let (stream, seq) = {
             let state = self.state.load();

@@ -28,7 +28,7 @@ pub enum ExpectedSubject {
 }
 
 impl ExpectedSubject {
-    /// `part` is `key` or `value`.
+    /// Derives the expected subject for a topic's keys or values; `part` is `key` or `value`.
     pub fn new(strategy: Strategy, topic: &str, part: &str) -> Self {
         match strategy {
             Strategy::Topic => Self::Subject(format!("{topic}-{part}")),

@@ -39,7 +39,7 @@ pub enum Operation {
     Purge,
 }
 
-/// A partition's stream, and the incarnation marker of the topic that it belongs to.
+/// A partition's stream, and the random marker that distinguishes its topic from earlier topics of the same name.
 type MarkedStream = (StreamRef, Option<String>);
 
 impl Scope<'_> {
@@ -91,7 +91,7 @@ impl Scope<'_> {
         Ok(topic)
     }
 
-    /// Returns the partition count and the configuration. A rejected topic leaves no streams behind.
+    /// Creates a topic, and returns its partition count and configuration. A rejected topic leaves no streams behind.
     pub async fn create_topic(
         &self,
         spec: &TopicSpec<'_>,
@@ -122,7 +122,7 @@ impl Scope<'_> {
             self.check_change(&planned, &mut change, validate_only).await?,
         );
         if validate_only {
-            // The default falls back to one replica.
+            // Without an explicit replication factor, validate with one replica, which is what the default can fall back to.
             let num_replicas = spec.replicas.map_or(1, |_| config.num_replicas);
             let minimal = StreamConfig {
                 num_replicas,
@@ -369,7 +369,7 @@ impl Scope<'_> {
             .filter(|partition| self.stream(topic, *partition).is_none())
             .collect();
         for chunk in missing.chunks(MAX_CONCURRENT_PARTITIONS) {
-            // Let all run to completion, so that a rollback finds them.
+            // Wait for every creation, even after one fails, so that a rollback finds all the new streams.
             let created = join_all(
                 chunk
                     .iter()

@@ -151,7 +151,7 @@ impl ConfigChange {
             applied.map_err(|reason| (ErrorCode::INVALID_CONFIG, reason))?;
         }
         if config.metadata.contains_key(MARK_KEY) {
-            // Reset it, so that it is derived again from the retention time.
+            // Reset the duplicate window, so that it is derived again from the retention time.
             config.duplicate_window_ns = 0;
         }
         if self.partitions > 0 {

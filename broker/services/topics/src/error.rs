@@ -56,7 +56,7 @@ pub(crate) fn code(error: &Error) -> ErrorCode {
     }
 }
 
-/// Like [`code`], for requests to a group or transaction coordinator.
+/// Like [`kafka_code`], for requests to a group or transaction coordinator.
 pub(crate) fn coordinator_code(error: &Error) -> ErrorCode {
     match error {
         // A sequence conflict means that another node has written as the coordinator.

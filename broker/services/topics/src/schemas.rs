@@ -37,7 +37,8 @@ impl Rules {
         })))
     }
 
-    /// As in Confluent's deserializers, a header takes precedence over the prefix.
+    /// Extracts the schema IDs of a record's key and value (`parts`). As in Confluent's deserializers, an ID in a header takes
+    /// precedence over one in the data's prefix.
     fn ids<'a>(
         &self,
         mut parts: [Option<&'a [u8]>; 2],
@@ -90,7 +91,7 @@ pub(crate) async fn check_batch(scope: &Scope<'_>, topic: &Topic, batch: &[u8]) 
         Ok(by_ids)
     });
     let (mut invalid, validator) = (by_ids.await??, scope.store.registry().validator(scope.account()));
-    // Producers retry after this code.
+    // Producers retry after `NOT_ENOUGH_REPLICAS`.
     let unavailable =
         |error: mainstem_schema_registry::Error| Refusal::new(ErrorCode::NOT_ENOUGH_REPLICAS, error.message);
     validator.refresh().await.map_err(unavailable)?;
@@ -154,7 +155,8 @@ impl CaptureCheck {
         })
     }
 
-    /// Publishes without an acknowledgement do not renew the lease themselves.
+    /// Renews the routing table's lease in the background, which also catches up the schema registry. Publishes without an
+    /// acknowledgement do not renew it themselves.
     fn refresh(&self) {
         if let Some(routes) = self.routes.upgrade()
             && !self.is_refreshing.swap(true, Ordering::AcqRel)

@@ -190,7 +190,8 @@ impl Topics {
         self.transactions.open_start_times()
     }
 
-    /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published).
+    /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published): passes publish outcomes to the topic
+    /// service.
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         self.tickets.published(outcomes);
     }

@@ -301,7 +301,8 @@ pub enum Error {
     /// 10003. Only routing returns it, so it never travels between nodes.
     #[error("message has no schema ID that is registered for the topic")]
     SchemaViolation,
-    /// A refusal that only clients need to tell apart, with nats-server's HTTP-like status and `err_code`. Format 5.
+    /// A refusal that only clients need to tell apart, with nats-server's HTTP-like status and `err_code`. Requires format
+    /// version 5.
     #[error("{text}")]
     Api {
         status: u16,
@@ -311,14 +312,15 @@ pub enum Error {
 }
 
 impl Error {
-    /// The refusal for a copy that returns to a stream that it has already passed through.
+    /// The refusal for a republished copy that returns to a stream that it has already passed through.
     pub const IN_CYCLE: Self = Self::Api {
         status: 400,
         code: 10077,
         text: Cow::Borrowed("the copy is dropped: it is in a cycle"),
     };
 
-    /// Whether a forwarded message with this refusal can never be stored, so that the mark moves past it.
+    /// Whether a forwarded message with this refusal can never be stored, so that the destination's forwarding mark advances
+    /// past it.
     pub fn is_skipped_by_links(&self) -> bool {
         matches!(
             self,

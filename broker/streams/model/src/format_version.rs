@@ -8,13 +8,14 @@ pub const FORMAT_VERSION: u32 = 6;
 #[derive(Clone, Copy, Debug)]
 pub struct ActiveFormat<const N: u32>(());
 
-/// Idempotent producers, transactions, compaction, and messages that streams share.
+/// Proof of format version 2, which added idempotent producers, transactions, compaction, and messages that streams share.
 pub type Format2 = ActiveFormat<2>;
-/// Durable routing across protocols, and protobuf calls between nodes.
+/// Proof of format version 4, which added durable routing across protocols, and protobuf calls between nodes.
 pub type Format4 = ActiveFormat<4>;
-/// The schema registry, HTTP sessions, stored Kafka groups and conditional stream updates.
+/// Proof of format version 5, which added the schema registry, HTTP sessions, stored Kafka groups and conditional stream
+/// updates.
 pub type Format5 = ActiveFormat<5>;
-/// The current format. The architecture page lists its contents.
+/// Proof of format version 6, the current one. The architecture page lists its contents.
 pub type Format6 = ActiveFormat<6>;
 
 impl From<Format6> for Format5 {

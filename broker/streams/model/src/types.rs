@@ -186,7 +186,8 @@ pub struct ConsumerInfo {
     pub num_waiting: usize,
     /// Requeued messages that wait for redelivery.
     pub num_returned: usize,
-    /// If deliveries have owners, the inboxes that wait for messages or hold some. May contain duplicates.
+    /// If the consumer's deliveries have [owners](crate::OWNED_KEY), the client inboxes that wait for messages or hold
+    /// unacknowledged ones. May contain duplicates.
     pub readers: Vec<Bytes>,
     pub num_pending: u64,
     /// This is a push consumer, and its deliver subject has a subscriber.
@@ -261,10 +262,10 @@ pub struct PullRequest {
     pub reply: Bytes,
     /// Identifies the client, in the frontend's own encoding. It is handed back if the consumer does not exist.
     pub requester: Bytes,
-    /// Used only if deliveries have [owners](crate::OWNED_KEY).
+    /// The client's flow control credit. Used only if deliveries have [owners](crate::OWNED_KEY).
     pub window: Option<Window>,
     pub priority: Option<Box<PullPriority>>,
-    /// The request is only a batch size, so it cannot name a priority group.
+    /// The request's body was a bare batch size instead of JSON, so it cannot name a priority group.
     pub is_bare: bool,
 }
 
@@ -286,14 +287,14 @@ pub struct PinnedClient {
     pub since_ns: u64,
 }
 
-/// A reader's absolute credit. The request tops up the one waiting for the same inbox to this amount, so repeating it is
-/// idempotent.
+/// A client's flow control credit, as an absolute amount. The pull request that is already waiting for the same inbox is topped
+/// up to this amount, so repeating the request is idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// Consumer sequence of the last delivery that the reader received.
+    /// Consumer sequence of the last delivery that the client received.
     pub seen: u64,
-    /// Number of messages that the reader accepts after `seen`. 0 withdraws its request, and requeues what was sent to it after
-    /// `seen`.
+    /// Number of messages that the client accepts after `seen`. 0 withdraws its request, and requeues the messages sent to it
+    /// after `seen`.
     pub credit: u64,
 }
 
@@ -335,6 +336,6 @@ pub struct Ack {
     pub delivered: u64,
     /// Subject on which to confirm the acknowledgement once it is committed.
     pub reply: Option<Bytes>,
-    /// As [`PullRequest::requester`]; used only with `reply`.
+    /// Identifies the client, like [`PullRequest::requester`]. Used only with `reply`.
     pub requester: Bytes,
 }

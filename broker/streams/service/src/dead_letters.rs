@@ -30,7 +30,7 @@ pub struct QueuePolicy {
 /// The reason that a message is dead-lettered or dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Cause {
-    /// A client rejected it.
+    /// A client rejected the message.
     Rejected,
     Expired,
     /// The queue exceeded its length limit.

@@ -24,10 +24,10 @@ impl FrontId {
     pub const MQTT: Self = Self(1);
     pub const AMQP: Self = Self(2);
     pub const STOMP: Self = Self(3);
-    /// Dead letters of queues.
+    /// The internal publisher of queues' dead letters.
     pub const QUEUES: Self = Self(5);
     pub const KAFKA: Self = Self(4);
-    /// Durable routing, which passes outcomes on to the frontends.
+    /// The internal publisher that copies routed messages into streams, and passes the outcomes on to the frontends.
     pub const ROUTER: Self = Self(6);
 
     /// Whether the frontend needs every ticket returned, even for unknown outcomes and `no_ack` streams. NATS clients instead
@@ -101,7 +101,8 @@ pub trait StreamEvents: Send + Sync + 'static {
     /// A stream was created or reconfigured, or deleted (`None`). Also called for each stream during the start, and may repeat.
     fn stream_changed(&self, _stream: &StreamRef, _config: Option<&Arc<StreamConfig>>) {}
 
-    /// Another node [enforces](crate::Streams::enforce) the routes that the stream holds. Completes once they apply here.
+    /// Called when another node [enforces](crate::Streams::enforce) a change to the routes stored in this stream. Completes once
+    /// this node has applied the change.
     fn catch_up(&self, _stream: &StreamRef) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(std::future::ready(Ok(())))
     }
@@ -109,7 +110,7 @@ pub trait StreamEvents: Send + Sync + 'static {
     /// Publishes an advisory for the account's operators.
     fn advisory(&self, account: &str, advisory: Advisory);
 
-    /// Like an advisory, but for the operators of the whole cluster too.
+    /// Reports an availability change to the affected account's operators and to those of the whole cluster.
     fn cluster_event(&self, _event: ClusterEvent<'_>) {}
 
     /// The queue policy for this stream, if it is a queue.
@@ -289,7 +290,7 @@ pub enum Status {
     InterestExpired { messages: u64, bytes: u64 },
     /// 409: too many requests are waiting.
     MaxWaiting,
-    /// 409
+    /// 409: the consumer was deleted.
     ConsumerDeleted,
     /// 409: a pull request for a push consumer.
     PushBased,

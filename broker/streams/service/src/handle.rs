@@ -35,7 +35,7 @@ struct Handle {
     /// Whether the discard policy is `New`.
     refuses_new: AtomicBool,
     transform: ArcSwapOption<SubjectTransform>,
-    /// Spares other streams a load of `transform` for each message.
+    /// Whether `transform` is set. Avoids loading it for each message of a stream without one.
     has_transform: AtomicBool,
     is_transform_suspended: AtomicBool,
     allows_atomic: AtomicBool,
@@ -44,7 +44,6 @@ struct Handle {
     /// The configuration, if it allows per-message TTLs or schedules.
     timed: ArcSwapOption<StreamConfig>,
     is_timed: AtomicBool,
-    /// Highest consumer ID assigned so far.
     consumer_ids: AtomicU64,
     usage: Arc<AccountUsage>,
     /// Usage of the whole node, across all accounts.
@@ -157,7 +156,7 @@ impl StreamRef {
         self.0.is_counter.load(Ordering::Relaxed)
     }
 
-    /// Whether it allows per-message TTLs or schedules.
+    /// Whether the stream allows per-message TTLs or schedules.
     #[inline]
     pub fn is_timed(&self) -> bool {
         self.0.is_timed.load(Ordering::Acquire)

@@ -97,7 +97,7 @@ impl RedirectEpoch {
         self.lock.block_redirects()
     }
 
-    /// Whether no stream has been redirected since.
+    /// Whether no stream has been redirected since this epoch was taken.
     pub(crate) fn is_current(&self) -> bool {
         self.lock.redirects.load(Ordering::SeqCst) == self.redirects
     }

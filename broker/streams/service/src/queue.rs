@@ -10,7 +10,7 @@ use futures_util::task::AtomicWaker;
 /// apply their own.
 pub(crate) struct Queue<T> {
     items: SegQueue<(T, usize)>,
-    /// Briefly negative if an item is received before its sender has counted it.
+    /// Total size of the queued items. Briefly negative if an item is received before its sender has counted it.
     bytes: AtomicIsize,
     /// Bytes that the receiver has dequeued but still buffers.
     buffered_bytes: AtomicUsize,

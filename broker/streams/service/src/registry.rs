@@ -139,7 +139,7 @@ impl Registry {
         });
     }
 
-    /// Returns the deliver subjects of push consumers that wait for a subscriber.
+    /// Returns the push consumers that wait for a subscriber, by deliver subject.
     pub(crate) fn awaited(&self) -> &Arc<SubscriptionWaiters> {
         &self.awaited
     }

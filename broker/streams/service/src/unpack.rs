@@ -10,7 +10,7 @@ use crate::command::{Conditions, Publish, StreamId, record_at, unconditional_rec
 use crate::events::StreamEvents;
 use crate::machine::Position;
 
-/// One unpacking pass ends at this many messages, or once it has produced this many bytes.
+/// One pass over a batch record unpacks at most this many messages, and stops once it has produced `MAX_PASS_BYTES`.
 const MAX_MESSAGES: u32 = 256;
 const MAX_PASS_BYTES: usize = 512 << 10;
 /// A higher byte limit for batches that are slow to decompress, since each pass restarts at the beginning.

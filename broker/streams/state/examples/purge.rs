@@ -17,7 +17,6 @@ type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 /// Trailer that Raft appends to an entry's data: node, term, kind (1: proposed), version.
 const TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
 const STREAM: StreamId = StreamId(1);
-/// Publishes per entry.
 const PUBLISHES_PER_ENTRY: u64 = 300;
 /// Dirty bytes at which Raft requests a checkpoint.
 const CHECKPOINT_BYTES: usize = 4 << 20;

@@ -158,7 +158,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// `close` is the position of the `)`; scanning resumes right after it.
+    /// Emits a raw block whose `)` is at position `close`, and resumes scanning right after it.
     fn raw_block_end(&mut self, close: usize) -> Step {
         self.cursor.back();
         self.cursor.at = close;

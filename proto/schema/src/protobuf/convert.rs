@@ -26,7 +26,8 @@ pub fn encode(
             .find(|message| message.full_name() == name || message.name() == name),
     };
     let descriptor = descriptor.ok_or_else(|| mismatch("the schema has no such message"))?;
-    // A path alternates between field numbers and indexes. The first message has a short form.
+    // A descriptor's path alternates between field numbers and message indexes; only the indexes are written. The file's first
+    // message is written as an empty list.
     let path = if descriptor.path()[1..] == [0] {
         &[]
     } else {
@@ -114,7 +115,7 @@ fn measure(
     Ok(())
 }
 
-/// Like [`measure`], for JSON.
+/// Charges the budget for the memory that a JSON value will take as a Protobuf message, like [`charge_for_binary`].
 fn measure_json(value: &Value, budget: &Budget) -> Outcome {
     budget.spend(if value.is_object() {
         OBJECT_COST

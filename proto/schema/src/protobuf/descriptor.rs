@@ -157,7 +157,7 @@ pub fn each_options(file: &mut FileDescriptorProto, visit: &mut Visitor<'_>) {
 pub fn sort(file: &mut FileDescriptorProto) {
     fn scope(messages: &mut [DescriptorProto], enums: &mut [EnumDescriptorProto]) {
         for item in enums {
-            // The first value is the default.
+            // The first enum value stays first, because it is the default.
             if let Some((_, rest)) = item.value.split_first_mut() {
                 rest.sort_by_key(|value| value.number);
             }

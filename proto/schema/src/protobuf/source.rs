@@ -8,7 +8,7 @@ use super::descriptor::each_options;
 use crate::{Error, MAX_NAME_BYTES, MAX_SCHEMA_BYTES, invalid};
 
 const MAX_NESTING: usize = 32;
-/// Bounds the parser's recursion even if its error recovery skips closing braces.
+/// Maximum number of `{` blocks in a file. It bounds the parser's recursion even if its error recovery skips closing braces.
 const MAX_BLOCKS: usize = 8192;
 /// Maximum options or ranges of one element. The linker takes quadratic time for them.
 const MAX_LIST: usize = 1024;
@@ -42,7 +42,7 @@ pub fn parse(text: &str) -> Result<FileDescriptorProto, Error> {
 /// Checks the nesting, and removes comments so that the parser sees exactly the brackets that were checked.
 fn scan(text: &str) -> Result<String, Error> {
     let (mut out, mut chars, mut open, mut blocks) = (String::new(), text.chars(), Vec::new(), 0);
-    // The parser copies the options of `extensions 1, 2 [..]` for each range.
+    // The parser copies the options of `extensions 1, 2 [..]` for each range, so count the bytes that it would copy.
     let (mut commas, mut copied) = (0, 0);
     while let Some(c) = chars.next() {
         let rest = chars.as_str();
@@ -105,7 +105,7 @@ fn skip_string(chars: &mut Chars<'_>, quote: char) -> Option<()> {
     }
 }
 
-/// Checks the length of a qualified name, and returns it.
+/// Returns the length of `name` qualified by a prefix of `prefix` bytes, or an error if that exceeds the limit.
 fn check_name(prefix: usize, name: &str) -> Result<usize, Error> {
     let length = Some(prefix + 1 + name.len()).filter(|length| *length <= MAX_NAME_BYTES);
     length.ok_or_else(|| invalid(format!("a qualified name exceeds {MAX_NAME_BYTES} bytes")))

@@ -151,7 +151,7 @@ fn nested_any_and_tiny_messages_are_bounded() {
             }
             .encode_to_vec()
         };
-        // Bytes encode as field 1.
+        // A `Vec<u8>` encodes as a message with the bytes in field 1, which is `A.any` here.
         let nested = (0..1000).fold(Vec::new(), wrap).encode_to_vec();
         for body in [nested, [18, 0].repeat(1 << 20)] {
             assert_eq!(

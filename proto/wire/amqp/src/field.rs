@@ -30,7 +30,8 @@ pub(crate) trait Field<'a>: Sized {
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
-    /// Unread bits of the last bit-field byte, below a sentinel 1. The value 1 means that none are left.
+    /// Unread booleans of the last packed byte, next in the lowest bit. A sentinel 1 bit sits above them, so the value 1 means
+    /// that none are left.
     bits: u8,
 }
 

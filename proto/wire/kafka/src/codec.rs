@@ -45,7 +45,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// List items read so far.
+    /// Returns the total number of list items decoded so far, which is limited to `MAX_ITEMS`.
     pub fn items(&self) -> usize {
         self.items
     }

@@ -69,7 +69,8 @@ impl Compression {
         Ok(())
     }
 
-    /// Catches framing that our decoder tolerates and those of clients do not.
+    /// Checks that LZ4 data is exactly one complete frame of independent blocks. Our decoder tolerates other framing, but
+    /// clients' decoders do not. Always true for other codecs.
     pub(crate) fn is_well_framed(self, compressed: &[u8]) -> bool {
         self != Self::Lz4 || after_lz4_frame(compressed).is_some_and(<[u8]>::is_empty)
     }
@@ -91,7 +92,7 @@ fn after_lz4_frame(compressed: &[u8]) -> Option<&[u8]> {
         .strip_prefix(&[0x04, 0x22, 0x4d, 0x18])?
         .split_first_chunk()?;
     let field = |bit: u8, bytes: usize| usize::from(flags >> bit & 1) * bytes;
-    // Content size, dictionary ID and header checksum.
+    // Skip the rest of the frame header: optional content size, optional dictionary ID, and header checksum.
     let mut rest = rest
         .get(field(3, 8) + field(0, 4) + 1..)
         .filter(|_| flags & 0x20 != 0)?;

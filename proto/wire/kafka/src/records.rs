@@ -31,7 +31,7 @@ pub enum InvalidRecords {
 
 /// Streaming decoder of a batch's records.
 pub struct Records<'a> {
-    /// A piece of the decompressed records, or all of an uncompressed batch. It is consumed up to `at`.
+    /// A window of the decompressed records, or all records of an uncompressed batch. Bytes before `at` have been consumed.
     buffer: Cow<'a, [u8]>,
     at: usize,
     /// `None` if the batch is uncompressed or fully decompressed.
@@ -41,7 +41,7 @@ pub struct Records<'a> {
     max_record_bytes: usize,
 }
 
-/// The next record of a batch, unless it was skipped.
+/// Result of decoding one record: the record, or a marker that it was skipped for its size.
 #[derive(Clone, Copy, Debug)]
 pub enum NextRecord<'r> {
     Record(Record<'r>),
@@ -92,7 +92,8 @@ impl<'a> Records<'a> {
         })
     }
 
-    /// Fails with [`InvalidRecords::TooLarge`] at the record that takes the total above `max_bytes`.
+    /// Limits the total size of the records: decoding fails with [`InvalidRecords::TooLarge`] at the record that exceeds
+    /// `max_bytes`.
     #[must_use]
     pub fn with_max_bytes(self, max_bytes: usize) -> Self {
         Self {

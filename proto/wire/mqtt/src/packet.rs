@@ -79,7 +79,6 @@ pub struct Connect<'a> {
     pub request_response_information: bool,
     /// Whether the client accepts reason strings and user properties in packets other than PUBLISH, CONNACK and DISCONNECT.
     pub request_problem_information: bool,
-    /// The user properties.
     pub user: Properties<'a>,
     pub authentication_method: Option<&'a str>,
     /// Present only with `authentication_method`.
@@ -106,7 +105,7 @@ pub struct Publish<'a> {
     pub topic: &'a str,
     /// Packet ID; 0 if and only if the QoS is 0.
     pub id: u16,
-    /// 0 if absent.
+    /// Topic Alias property; 0 if absent.
     pub topic_alias: u16,
     pub properties: Properties<'a>,
     pub payload: &'a [u8],
@@ -115,9 +114,8 @@ pub struct Publish<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subscribe<'a> {
     pub id: u16,
-    /// 0 if absent.
+    /// Subscription Identifier property; 0 if absent.
     pub subscription_id: u32,
-    /// The user properties.
     pub user: Properties<'a>,
     pub(crate) filters: &'a [u8],
 }
@@ -145,7 +143,6 @@ pub enum RetainHandling {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unsubscribe<'a> {
     pub id: u16,
-    /// The user properties.
     pub user: Properties<'a>,
     pub(crate) filters: &'a [u8],
 }

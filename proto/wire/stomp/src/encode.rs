@@ -20,7 +20,7 @@ pub const HEART_BEAT: &[u8] = b"\n";
 /// The NUL that terminates a frame.
 pub const END: &[u8] = b"\0";
 
-/// `session` and `server` are omitted if empty.
+/// Encodes a CONNECTED frame. `session` and `server` are omitted if empty.
 pub fn connected(out: &mut Vec<u8>, version: Version, session: &str, server: &str, heart_beat: HeartBeat) {
     let HeartBeat { sends_ms, wants_ms } = heart_beat;
     out.extend_from_slice(b"CONNECTED\n");

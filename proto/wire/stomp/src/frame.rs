@@ -66,15 +66,15 @@ pub struct Frame<'a> {
     pub body: &'a [u8],
 }
 
-/// Determines when a message counts as consumed.
+/// A subscription's `ack` mode, which determines when a message counts as consumed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AckMode {
-    /// As soon as it is sent.
+    /// A message is consumed as soon as it is sent.
     #[default]
     Auto,
-    /// When the client acknowledges it, or a later one of the same subscription.
+    /// A message is consumed when the client acknowledges it or a later message of the same subscription.
     Client,
-    /// When the client acknowledges it.
+    /// A message is consumed only when the client acknowledges that message.
     ClientIndividual,
 }
 
@@ -172,7 +172,7 @@ pub struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// `version` is the connection's version, or `None` for a CONNECT.
+    /// Wraps validated header lines. `version` is the connection's version, or `None` for a CONNECT.
     pub(crate) fn new(text: &'a str, version: Option<Version>) -> Self {
         let encoding = version.map_or(HeaderEncoding::Plain, HeaderEncoding::for_version);
         let mut headers = Self { text, encoding };

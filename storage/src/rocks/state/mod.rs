@@ -224,7 +224,8 @@ impl StateStore for RocksState {
         self.staging.put(key, value)
     }
 
-    /// Formats 1 and 2 staged values as rows. A row takes precedence, because a file with the same key predates a downgrade.
+    /// Reads a staged snapshot chunk. Format versions 1 and 2 staged chunks as rows instead of files. A row takes precedence,
+    /// because a file with the same key predates a downgrade.
     fn staged(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         match self.get(key)? {
             None => self.staging.get(key).map_err(|error| self.report_error(error)),

@@ -36,7 +36,7 @@ const MAX_BYTES: &[u8] = &(1_i32 << 20).to_be_bytes();
 pub struct Kafka {
     endpoint: Endpoint,
     connection: Option<(SocketAddr, kafka::Client)>,
-    /// Topic whose leader is known to be the connected node.
+    /// Topic whose leader is known to be the connected node, so that no Metadata request is needed.
     led_topic: Option<String>,
     /// Topic, producer ID and next sequence number.
     producer: Option<(String, i64, i32)>,
@@ -180,7 +180,7 @@ impl Kafka {
         let response = self.call(FETCH, &request)?;
         let mut result = skip(&response, 18 + self.topic.len())?;
         check(&mut result)?;
-        // The high watermark, the last stable offset and an empty list of aborted transactions.
+        // Skip the high watermark, the last stable offset and an empty list of aborted transactions.
         result.take(20)?;
         for (offset, mut message) in records::decode(result.bytes(4)?)? {
             if offset >= self.offset {

@@ -105,7 +105,8 @@ impl<'a> Cell<'a> {
         }
     }
 
-    /// Ignores an expected refusal and waits for the control cases. The caller must still check that the probe had no effect.
+    /// Ignores an expected refusal, then waits until the permitted (control) cases have run. The caller must still check that
+    /// the probe message had no effect.
     pub fn finish_attempt<T>(&self, result: Result<T>) -> Result<()> {
         if let Err(error) = self.allow_refusal(result)
             && !error.is::<Refused>()
@@ -174,7 +175,8 @@ impl<'a> Cell<'a> {
             self.finish_attempt(send(self.set_up(prepare)?))?;
             return self.queue_has_probe(self.protected);
         }
-        // One observer for live copies and one for stored copies.
+        // Observe both delivery paths: a NATS subscriber gets live messages, and an MQTT subscriber gets messages that were
+        // stored first.
         let (mut live, mut stored) = (Nats::connect(&self.admin)?, Mqtt::connect(&self.admin)?);
         live.subscribe(&self.subject)?;
         stored.subscribe(&self.subject)?;
@@ -183,7 +185,7 @@ impl<'a> Cell<'a> {
         Ok(self.receives_probe(&mut live)? || self.receives_probe(&mut stored)?)
     }
 
-    /// Publishes the probe as the administrator on the protected subject, through each live protocol.
+    /// Publishes the probe message as the administrator on the protected subject, through NATS, MQTT, AMQP and STOMP.
     pub fn publish_probes(&self) -> Result<()> {
         for protocol in Protocol::LIVE {
             self.admin

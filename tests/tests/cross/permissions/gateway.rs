@@ -1,4 +1,4 @@
-//! Access paths through the HTTP gateway.
+//! Permission matrix entries for publishing and reading through the HTTP gateway.
 
 use anyhow::{Context, Result};
 use mainstem_tests::http;

@@ -1,4 +1,4 @@
-//! Access paths through the broker's internal subjects, streams and headers, and through operator requests.
+//! Permission matrix entries for the broker's internal subjects, streams and headers, and for operator requests.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::protocols::{Amqp, Client, Message, Mqtt, Nats, Property, Protocol, Stomp};

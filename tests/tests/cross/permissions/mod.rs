@@ -28,10 +28,11 @@ use self::cell::Cell;
 use self::rules::{Case, Policy, Resource, Side, Timing};
 use crate::brokers::{ADMIN, Brokers, join, user};
 
-/// Bounds the number of open sockets. Each batch reloads the configuration for its own users.
+/// Number of access paths tested at once, which bounds the open sockets. Each batch reloads the configuration with its own
+/// users.
 const PATHS_PER_BATCH: usize = 4;
 
-/// Sends a probe message along a path, and returns whether it got through.
+/// Sends a probe message along an access path, and returns whether it got through.
 type Attempt = dyn Fn(&Cell) -> Result<bool> + Sync;
 
 struct Path {

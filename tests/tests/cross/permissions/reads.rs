@@ -1,4 +1,4 @@
-//! Access paths that a subscribe rule must block.
+//! Permission matrix entries for the ways of reading that a subscribe rule must block.
 
 use anyhow::Result;
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Kafka, Message, Mqtt, Nats, Protocol, Stomp};

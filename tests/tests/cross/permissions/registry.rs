@@ -1,4 +1,4 @@
-//! Access paths to a topic's schemas.
+//! Permission matrix entries for reading and changing a topic's schemas in the schema registry.
 
 use anyhow::Result;
 use mainstem_tests::http::Client;

@@ -1,4 +1,4 @@
-//! Access paths through the Kafka REST proxy.
+//! Permission matrix entries for producing and consuming through the Kafka REST proxy.
 
 use anyhow::{Context, Result};
 use mainstem_tests::http;

@@ -34,7 +34,7 @@ pub enum Policy {
     OutlivesUser,
     /// Requires an unrestricted user, because the path can also reach other resources.
     FullAccess,
-    /// Forbidden even for unrestricted users. The sentinel serves as the positive control.
+    /// Forbidden even for unrestricted users. The arrival of a permitted sentinel message shows that the test setup works.
     Closed,
 }
 

@@ -1,4 +1,5 @@
-//! Access paths to a stored message whose subject is protected but no longer appears in the stream's configuration.
+//! Permission matrix entries for reading a stored message whose subject is protected but no longer appears in the stream's
+//! configuration.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Client, Kafka, Message, Mqtt, Nats, Protocol, retry};
@@ -11,7 +12,7 @@ use super::cell::Cell;
 use super::reads::SUBJECT;
 use super::rules::Policy::UnlessDenied;
 
-/// Stores the probe as the first message of the stream `cell.own`, then removes the route by which it arrived.
+/// Stores the probe as the first message of the cell's own stream, then removes the route by which it arrived.
 type Removal = fn(&Cell) -> Result<()>;
 
 pub fn add(table: &mut Table) {

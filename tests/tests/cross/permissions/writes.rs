@@ -1,4 +1,4 @@
-//! Access paths that a publish rule must block.
+//! Permission matrix entries for the ways of writing that a publish rule must block.
 
 use anyhow::Result;
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Kafka, Mqtt, Nats, Protocol, Stomp};

@@ -1,4 +1,4 @@
-//! Consumer instances.
+//! Tests of the REST proxy's consumer instances: positions, commits, expiry and failover.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::Client;

@@ -24,11 +24,11 @@ fn payload(sequence: u64) -> String {
     format!("{sequence} ").repeat(length as usize)
 }
 
-/// Name of a stream that keeps the last `LATEST_KEPT` messages on each of `LATEST_SUBJECTS` subjects.
+/// Name of a stream that keeps the last `MAX_MSGS_PER_SUBJECT` messages on each of `SUBJECT_COUNT` subjects.
 const LATEST: &str = "LATEST";
 const LATEST_SUBJECTS: u64 = 10;
 const LATEST_KEPT: u64 = 2;
-/// Name of a stream that refuses publishes beyond `FULL_MESSAGES`.
+/// Name of a stream that refuses publishes beyond `FULL_STREAM_MAX_MSGS`.
 const FULL: &str = "FULL";
 const FULL_MESSAGES: u64 = 10;
 /// Name of a stream that acknowledges messages before they are fsynced.

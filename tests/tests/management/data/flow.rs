@@ -1,4 +1,4 @@
-//! The flow view, on one node and across a cluster.
+//! Tests of the flow view, the admin API's graph of the destinations that a message reaches, on one node and across a cluster.
 
 use std::collections::BTreeSet;
 

@@ -61,7 +61,7 @@ impl User {
         self.publish(kind, name, payload, json!({}))?.ok()
     }
 
-    /// The payloads of a page, separated by spaces.
+    /// Requests one page from the message browser, and returns its payloads separated by spaces.
     fn browse(&self, query: &str) -> Result<String> {
         Ok(column(&self.get(&format!("messages?{query}"))?, "/value/text"))
     }
@@ -87,7 +87,7 @@ impl User {
         .map(drop)
     }
 
-    /// Repeats a replay of the queue `dead` until nothing is left.
+    /// Repeats the dead-letter replay of the queue `dead` until no message is left.
     fn replay_all(&self) -> Result<()> {
         retry(WAIT_TIMEOUT, || {
             let report = self.post("dead-letters/replay", json!({"queue": "dead"}))?.ok()?;
@@ -121,7 +121,7 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// One field of all items, separated by spaces.
+/// Returns the field at the JSON `pointer` of every item in `page`, separated by spaces.
 fn column(page: &Value, pointer: &str) -> String {
     let items = page["items"].as_array().into_iter().flatten();
     items

@@ -63,7 +63,7 @@ async fn mqttz_lists_connected_and_offline_clients() -> Result<()> {
         (&away["client_id"], &away["state"]),
         (&"away/1".into(), &"away".into())
     );
-    // Pagination.
+    // With `limit=1`, the `next` cursor of the first page leads to the second client.
     let first = watch::json(server, "/mqttz?limit=1")?;
     let next = first["next"].as_str().context("there is more")?;
     let second = watch::json(server, &format!("/mqttz?limit=1&after={next}"))?;

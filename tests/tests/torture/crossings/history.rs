@@ -10,7 +10,7 @@ use crate::world::{Findings, Violation};
 /// Writers whose messages must reach each destination exactly once: Kafka (through `mainstem.to`) and JetStream.
 const EXACTLY_ONCE: [Protocol; 2] = [Protocol::Kafka, Protocol::Nats];
 
-/// A message's writer and number.
+/// Identifies a message by the protocol that wrote it and that writer's message number.
 type Id = (Protocol, u64);
 
 pub struct CrossingHistory {
@@ -37,7 +37,7 @@ pub struct Received {
     error: Option<String>,
 }
 
-/// Snapshot of each writer's last sent number.
+/// Snapshot of each writer's last sent message number, against which later progress is measured.
 pub struct Mark {
     at_ms: u64,
     last: Vec<Id>,
@@ -182,8 +182,8 @@ impl CrossingHistory {
         }
     }
 
-    /// Returns a finding for each writer with no acknowledgement since the mark, and for each reader with no new message from a
-    /// writer that has one.
+    /// Returns a finding for each writer with no acknowledgement since the mark, and for each reader that has received nothing
+    /// new from a writer that did get one.
     pub fn without_progress(&self, Mark { at_ms, last }: &Mark) -> Vec<(Violation, String)> {
         let (working, stuck): (Vec<Id>, Vec<Id>) = last.iter().partition(|(writer, last)| {
             self.writers[writer]

@@ -31,7 +31,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(45);
 pub struct Crossings {
     shared: Arc<Shared>,
     clients: Vec<JoinHandle<()>>,
-    /// Reported at the end, so that a build without one protocol's routes is still tested on the others.
+    /// Errors from creating a protocol's destinations. They are reported only at the end, so that the other protocols are still
+    /// tested.
     setup_errors: Vec<String>,
 }
 
@@ -82,7 +83,7 @@ impl Crossings {
         })
     }
 
-    /// In a healed cluster, every reader must receive a new message from every writer.
+    /// Checks that every reader receives a new message from every writer. Call this once the cluster has healed.
     pub async fn check_progress(&self) {
         let (shared, start) = (&self.shared, Instant::now());
         let mark = shared.history().mark(shared.world.now_ms());
@@ -157,7 +158,7 @@ impl Shared {
         self.history().stop(protocol);
     }
 
-    /// Reads the online destination. Reconnects only after an error, never because it is idle.
+    /// Reads the protocol's `-online` destination throughout the run. Reconnects only after an error, never because it is idle.
     fn read(&self, protocol: Protocol) {
         let name = format!("{protocol}-online");
         let mut stopped = None;

@@ -124,7 +124,7 @@ fn value() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// Every file yields either options or errors.
+    /// Any combination of keys and values yields either options or errors, and never a panic.
     #[test]
     fn nothing_in_a_file_ends_the_process(
         entries in prop::collection::vec((prop::sample::select(KEYS), value()), 0..6),

@@ -215,7 +215,7 @@ fn authentication_is_never_disabled_silently() {
         no_users.warnings[0].contains("authorization defines no users: authentication is disabled"),
         "{no_users:?}"
     );
-    // A variable whose name is also a key.
+    // The variable's name, `PASS`, differs from the key `pass` only in case.
     let users = "authorization { PASS: x, users: [ {user: a, pass: $PASS} ] }";
     assert_eq!(options(users, &[]).auth.users.len(), 1);
 }

@@ -12,10 +12,10 @@ use crate::auth::scram::MAX_ITERATIONS;
 
 const MAX_SALT_BYTES: usize = 64;
 const RABBITMQ_SALT_BYTES: usize = 4;
-/// 128 bits in base64.
+/// Minimum digest length for text to count as a hash: 128 bits in base64.
 const MIN_DIGEST_CHARS: usize = 22;
 
-/// crypt(3), htpasswd, PHC strings, phpass, mosquitto-go-auth, Django and Werkzeug.
+/// Prefixes of unsupported hash formats: crypt(3), htpasswd, PHC strings, phpass, mosquitto-go-auth, Django and Werkzeug.
 const UNSUPPORTED_PREFIXES: &[&str] = &[
     "$1$",
     "$2$",

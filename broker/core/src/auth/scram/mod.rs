@@ -18,7 +18,7 @@ pub use exchange::{ClientFirst, Exchange, ScramError};
 
 /// Iterations for plaintext passwords and new verifiers: the minimum that RFC 7677 allows.
 pub const MIN_ITERATIONS: u32 = 4_096;
-/// More iterations would occupy a thread for seconds.
+/// Maximum iterations of a stored verifier. More would occupy a thread for seconds.
 pub const MAX_ITERATIONS: u32 = 10_000_000;
 
 const MAX_SALT_BYTES: usize = 1_024;

@@ -33,8 +33,8 @@ impl Item {
         }
     }
 
-    /// Creates a retained message that the bridge sends on its own to repair a value. It uses QoS 1, so that a refusal is
-    /// noticed.
+    /// Creates a retained message that the bridge itself sends to bring one broker's retained value in line with the other's. It
+    /// uses QoS 1, so that a refusal is noticed.
     pub(crate) fn repair(message: Publish, topic: String) -> Self {
         let mut item = Self::new(message, Instant::now());
         (item.message.topic, item.message.qos, item.message.retain) = (topic.into(), QoS::AtLeastOnce, true);

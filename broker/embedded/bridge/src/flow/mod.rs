@@ -20,7 +20,7 @@ use crate::status::Counts;
 use crate::wire::{Ack, Limits, Step, code_name};
 use crate::writer::PacketWriter;
 
-/// Limits of the queue, which is needed because MQTT 3.1.1 has no flow control.
+/// Limits on the messages queued in the bridge, by count and by size. A queue is needed because MQTT 3.1.1 has no flow control.
 const MAX_WAITING: usize = 1_000;
 const MAX_WAITING_BYTES: usize = 128 << 20;
 /// QoS 0 messages are dropped while the receiver's write buffer exceeds this.
@@ -46,7 +46,8 @@ pub(crate) struct Flow {
     /// Packet IDs that the receiver remembers from earlier connections. A sender that resumed an older session reuses them,
     /// without DUP.
     pub(crate) leftover_ids: HashSet<u16>,
-    /// Stale IDs that the bridge released itself (see the two fields above). Their PUBCOMP is not forwarded to the sender.
+    /// Packet IDs for which the bridge itself sent PUBREL, to clear the receiver's state from an earlier session. Their PUBCOMP
+    /// is not forwarded to the sender.
     cleared: HashSet<u16>,
     pub(crate) is_paused: bool,
     /// The receiver is full, and gets one message at a time until it accepts one.
@@ -60,7 +61,8 @@ pub(crate) struct Flow {
 }
 
 impl Flow {
-    /// `sender_lost_session`: the sender has a new session, while the receiver resumed its own.
+    /// Creates a flow towards `receiver`. `sender_lost_session` means that the sender has a new session, while the receiver
+    /// resumed its own.
     pub(crate) fn new(
         receiver: &'static str,
         mut limits: Limits,
@@ -177,9 +179,9 @@ impl Flow {
         }
     }
 
-    /// Returns the unreleased QoS 2 messages if they hold up later ones, which applies only towards the peer. The local broker
-    /// does not need this, and waiting for the peer's PUBRELs would deadlock: after a reconnect, Mosquitto sends its whole
-    /// backlog ahead of them, which is more than the bridge reads.
+    /// Returns the QoS 2 messages between PUBREC and PUBCOMP if they count against the receiver's window, which applies only
+    /// towards the peer. The local broker does not need this, and waiting for the peer's PUBRELs would deadlock: after a
+    /// reconnect, Mosquitto sends its whole backlog ahead of them, which is more than the bridge reads.
     fn blocking(&self) -> Option<&HashMap<u16, Option<Bytes>>> {
         (self.receiver == PEER).then_some(&self.unreleased)
     }
@@ -309,7 +311,8 @@ impl Flow {
                 .rejected
                 .push((item, format!("refused by {}: {}", self.receiver, code_name(code))));
         }
-        // The retry of an older message must not replace this value.
+        // Clear the retain flag of older queued messages on this topic, so that their retry cannot overwrite this newer retained
+        // value.
         for older in self
             .waiting
             .iter_mut()
@@ -331,7 +334,8 @@ impl Flow {
         }
     }
 
-    /// Scores the in-flight messages after the receiver closed the connection. Returns whether one of them is the likely cause.
+    /// Raises the poison-message score of each in-flight message after the receiver closed the connection. Returns whether the
+    /// close came soon enough after a publish for one of them to be the likely cause.
     pub(crate) fn blame(&mut self) -> bool {
         let in_flight: Vec<_> = self.in_flight.iter().map(|item| &item.message).collect();
         let unsent = self.waiting.iter().map(|item| &item.message);

@@ -15,10 +15,11 @@ use crate::wire::{Publish, digest};
 const PROMPT_CLOSE: Duration = Duration::from_millis(900);
 const PROMPT_SCORE: u8 = 4;
 const ISOLATION_SCORE: u8 = 2 * PROMPT_SCORE;
-/// The initial score of a message that resembles the last poison message.
+/// The initial poison score of a message that has the last poison message's topic, or a payload at least as large.
 const SIMILAR_SCORE: u8 = 3 * PROMPT_SCORE;
 const POISON_SCORE: u8 = 5 * PROMPT_SCORE;
-/// How long a conclusion about the peer is trusted before it is tested again.
+/// How long the bridge assumes that the peer still refuses something, such as retained messages or a filter, before trying it
+/// again.
 pub(crate) const RETEST_INTERVAL: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +74,8 @@ impl Suspects {
         }
     }
 
-    /// Clears a message that the receiver has acknowledged. Returns whether it was accepted only without its retain flag.
+    /// Clears the poison score of a message that the receiver has acknowledged. Returns whether it was accepted only without its
+    /// retain flag.
     pub(crate) fn on_acknowledged(&mut self, message: &Publish) -> bool {
         let was_unretained = self.verdict(message) == Verdict::SendAloneUnretained;
         if was_unretained {
@@ -97,8 +99,8 @@ impl Suspects {
         self.bad_size = Some(message.payload.len());
     }
 
-    /// Scores the in-flight messages after the receiver closed the connection, `after` this long since the last publish. Returns
-    /// whether the close was prompt.
+    /// Raises the poison score of each in-flight message after the receiver closed the connection. `after` is the time since the
+    /// last publish. Returns whether that was within [`PROMPT_CLOSE_WINDOW`], which scores higher.
     pub(crate) fn blame<'a>(
         &mut self,
         in_flight: &[&Publish],

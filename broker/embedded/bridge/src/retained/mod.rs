@@ -34,7 +34,8 @@ use crate::subscribe::SMALL_WINDOW;
 use crate::topics::{FlowDirection, matches};
 use crate::wire::{Packet, Publish, digest, read};
 
-/// How long a topic must be quiet before its checkpoint, and how long a peer gets to send a retained message late.
+/// How long a topic must go without changes before its retained value is reconciled, and how long the bridge waits for retained
+/// messages that a peer sends late.
 const QUIET_PERIOD: Duration = Duration::from_millis(250);
 /// Number of topics that are read, sent or probed together.
 const TOPICS_PER_BATCH: usize = 64;
@@ -82,7 +83,7 @@ impl Relay<'_> {
         Ok(found)
     }
 
-    /// Subscribes, and applies the peer's values. Returns the filters that were compared.
+    /// Subscribes at the peer, and applies its retained values locally. Returns the filters whose retained values were compared.
     async fn fetch_values(&mut self) -> Result<Vec<String>> {
         let is_new_session = self.peer_state.tracker.is_peer_reset;
         if !is_new_session && !self.snapshot_filters().is_empty() {
@@ -103,8 +104,8 @@ impl Relay<'_> {
         if let Some(snapshot) = &mut tracker.snapshot {
             snapshot.is_new_session = is_new_session;
         }
-        // Read first only if there are local values and an earlier subscription. Otherwise no pending live message can be
-        // mistaken for an unchanged value.
+        // Read the peer's retained values on the snapshot connection before subscribing, but only if there are local values and
+        // an earlier subscription. Otherwise no pending live message can be mistaken for an unchanged value.
         let reads_first = !is_new_session && tracker.snapshot.is_some();
         let read = if reads_first {
             self.read_snapshot().await?
@@ -121,7 +122,8 @@ impl Relay<'_> {
             .as_ref()
             .map_or(0, Snapshot::seen);
         if !reads_first && count >= SMALL_WINDOW {
-            // The peer drops the values that exceed the session's queue.
+            // With this many retained values the session's queue at the peer may have overflowed and dropped some, so also read
+            // them on the snapshot connection.
             self.read_snapshot().await?;
         }
         Ok(mirrored)
@@ -130,7 +132,8 @@ impl Relay<'_> {
     pub(crate) async fn subscribe_and_compare(&mut self) -> Result<()> {
         let mirrored = self.fetch_values().await?;
         let snapshot = self.peer_state.tracker.snapshot.take().unwrap_or_default();
-        // Without a persistent session, only a surviving value proves that the peer has not lost all of them.
+        // Without a persistent session, only a retained value that still matches proves that the peer has not lost all of its
+        // retained values.
         let has_kept_state = self.bridge.config.keeps_session() || snapshot.has_match;
         let mut deleted = Vec::new();
         for (topic, expected) in snapshot
@@ -186,8 +189,8 @@ impl Relay<'_> {
             }
             let has_changed = tracker.has_changed(&topic, local);
             if tracker.is_peer_reset && !has_changed && bridge.config.keeps_session() {
-                // Delete the row, as before the first connection, so that a value missing at the peer is not taken for a
-                // deletion.
+                // Delete the topic's sync record, as before the first connection, so that a value missing at the peer is not
+                // mistaken for a deletion.
                 obsolete.extend(tracker.rows.remove(&topic).map(|row| row.version));
                 tracker.changes.remove(&topic);
             }
@@ -227,8 +230,8 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// Probes the peer for each of `topics`. Returns those for which it has no value, and that did not change meanwhile. The
-    /// peer is known to have some value for the topics in `stored`.
+    /// Asks the peer for the retained value of each of `topics`. Returns those for which it has none, and that did not change
+    /// meanwhile. The peer is known to have some value for the topics in `stored`.
     async fn find_absent(&mut self, topics: &[String], stored: &[String]) -> Result<Vec<String>> {
         let Some(store) = self.store.filter(|_| !topics.is_empty()) else {
             return Ok(Vec::new());
@@ -277,7 +280,7 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// Sets a retained value, or deletes it.
+    /// Publishes `message` as a retained value to the receiver in `direction`, or deletes the retained value if it is `None`.
     fn push(&mut self, direction: FlowDirection, topic: &str, target: String, message: Option<Publish>) {
         let mut message = message.unwrap_or_else(|| Publish::new(topic, QoS::AtMostOnce, "", None));
         self.via.stamp(direction, topic, &mut message);
@@ -288,7 +291,8 @@ impl Relay<'_> {
         flow.publish(Item::repair(message, target), from, to);
     }
 
-    /// Waits for changes, and reconciles the changed topics that then stay quiet.
+    /// Waits until retained messages have been forwarded, and then reconciles those of their topics that see no further change
+    /// for [`QUIET_PERIOD`].
     pub(crate) async fn checkpoint(&mut self) -> Result<()> {
         let Some(store) = self.store else {
             return self.until(|_| false).await;
@@ -380,7 +384,8 @@ impl Relay<'_> {
                 sleep(delay).await;
                 delay = QUIET_PERIOD.min(delay * 2);
             }
-            // A value that is redelivered after a crash would replace a newer one at the peer.
+            // Persist the acknowledgements, because a retained message that is redelivered after a crash would replace a newer
+            // one at the peer.
             bridge
                 .front
                 .save_acknowledgements(&bridge.config.account, &bridge.local_client_id)
@@ -389,7 +394,8 @@ impl Relay<'_> {
         .await
     }
 
-    /// Stores the rows of new topics. Nothing is relayed meanwhile, so the rows are durable before their messages are written.
+    /// Stores the sync records of topics that are forwarded for the first time. Nothing is relayed meanwhile, so the records are
+    /// durable before their messages are written to the peer.
     pub(crate) async fn save_new_topics(&mut self) {
         let topics = take(&mut self.peer_state.tracker.new_topics);
         if let Some(store) = self.store {

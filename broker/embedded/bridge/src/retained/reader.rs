@@ -1,4 +1,4 @@
-//! The client of the [snapshot connection](super::remote).
+//! The MQTT client of the [snapshot connection](super::remote), a second connection that reads the peer's retained messages.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::wire::{Packet, Publish};
 
 /// How long a peer that looks up retained messages in the background may keep sending them.
 const MAX_LINGER: Duration = Duration::from_secs(60);
-/// How long the connection stays open for further probes.
+/// How long an idle snapshot connection stays open for further single-topic lookups.
 const MAX_IDLE: Duration = Duration::from_secs(30);
 
 /// Reads the retained messages of one subscription at a time.
@@ -24,7 +24,7 @@ pub(crate) struct Reader {
     answered_at: Option<Instant>,
     is_subscribed: bool,
     last_value: Instant,
-    /// The snapshot ends after this long without a value.
+    /// Reading ends after this long without a retained message.
     linger: Duration,
 }
 
@@ -70,7 +70,7 @@ impl Reader {
         Ok(())
     }
 
-    /// The connection has no will, so a failed DISCONNECT does no harm.
+    /// Sends DISCONNECT on a best-effort basis. The connection has no will, so a failure does no harm.
     pub(crate) async fn close(mut self) {
         self.link.outbox.writer.disconnect();
         let _ = timeout(QUIET_PERIOD, self.link.outbox.send_all()).await;

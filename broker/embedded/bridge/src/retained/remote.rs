@@ -19,13 +19,14 @@ use crate::wire::Publish;
 
 /// Limit on the changed values held in memory. Further ones are read in another pass.
 const MAX_CHANGED_BYTES: usize = 64 << 20;
-/// The score that suspends the snapshot connection: two takeovers in a row, or six checks during which both connections ended.
-/// The latter is usually a link failure.
+/// Takeover score at which the snapshot connection is suspended. A takeover is the peer closing the bridge's connection when the
+/// second one opens. The limit is reached by two takeovers in a row, or by six checks during which both connections ended, which
+/// is usually a link failure.
 const MAX_TAKEOVER_SCORE: u8 = 6;
 const TAKEOVER_SCORE: u8 = 3;
 /// How long a clustered peer gets to close the bridge's connection after a takeover.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(1);
-/// How long probes avoid the snapshot connection after it has failed.
+/// How long single-topic lookups of retained values avoid the snapshot connection after it has failed.
 const PROBE_BACKOFF: Duration = Duration::from_secs(300);
 
 /// The kind of subscription that a read uses.
@@ -43,7 +44,8 @@ pub(crate) struct SnapshotFailures {
     last_takeover: Option<Instant>,
     /// The cause and the time, if the last read failed.
     last: Option<(String, Instant)>,
-    /// At least one filter returned no value.
+    /// In the last read, at least one filter returned no retained value, perhaps because the peer's access rules hide them from
+    /// this client ID.
     may_be_hidden: bool,
 }
 
@@ -72,7 +74,8 @@ impl Relay<'_> {
             .collect()
     }
 
-    /// Reads the inbound filters; see [`Self::read_remote`].
+    /// Reads and applies the peer's retained values for the inbound filters on the snapshot connection; see
+    /// [`Self::read_remote`].
     pub(super) async fn read_snapshot(&mut self) -> Result<HashMap<String, usize>> {
         let filters = self.snapshot_filters();
         if filters.is_empty() {
@@ -84,9 +87,9 @@ impl Relay<'_> {
         Ok(read)
     }
 
-    /// Reads the topics of QoS 1 and 2 probes on the snapshot connection, and removes the probes for which the peer returned a
-    /// value. A probe on the session would queue a copy of the value, which looks like a live message if it is still queued on
-    /// the next connection.
+    /// Looks up the retained values of the QoS 1 and 2 topics in `probes` on the snapshot connection, and removes those for
+    /// which the peer returned a value. A lookup on the bridge's own session would queue a copy of the value, which looks like a
+    /// live message if it is still queued on the next connection.
     pub(super) async fn read_topics(&mut self, probes: &mut Vec<(String, u8)>) -> Result<()> {
         let failures = &self.peer_state.snapshot_failures;
         let is_usable = self.bridge.config.snapshot_connection
@@ -110,7 +113,8 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// Applies the peer's changed values. Returns [`Pass::visible`], which is empty if the snapshot connection failed.
+    /// Reads the peer's retained values on the snapshot connection, and applies the changed ones locally. Returns the number of
+    /// values per filter, which is empty if that connection failed.
     async fn read_remote(&mut self, filters: &[String], scope: Scope) -> Result<HashMap<String, usize>> {
         loop {
             let is_reused = self.reader.is_some();
@@ -126,7 +130,7 @@ impl Relay<'_> {
             };
             self.peer_state.snapshot_failures.last = None;
             if !pass.changed.is_empty() {
-                // A change that is still queued in the session must arrive only that way.
+                // Drain the session's backlog first, so that a change that is also queued there is not forwarded twice.
                 self.drain(Duration::MAX).await?;
             }
             for (index, item) in pass.changed.into_iter().enumerate() {
@@ -280,7 +284,8 @@ impl Relay<'_> {
         Err(error)
     }
 
-    /// Relays during a step of the snapshot connection, whose errors become [`BridgeError::Snapshot`].
+    /// Awaits an operation on the snapshot connection while the main connections keep relaying. Its errors become
+    /// [`BridgeError::Snapshot`].
     async fn on_snapshot<T>(&mut self, step: impl Future<Output = Result<T>>) -> Result<T> {
         self.during(step)
             .await?

@@ -19,7 +19,7 @@ const CONCURRENT_REMOVALS: usize = 256;
 /// The filters of the peer's session, with the QoS of [confirmed](crate::subscribe::Confirmed) ones.
 pub(crate) type Filters = BTreeMap<String, Option<u8>>;
 
-/// The last value that both brokers had. All zero while the topic's first value is in flight.
+/// A topic's sync record: the last retained value that both brokers had. All zero while the topic's first value is in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(super) digest: u64,
@@ -77,7 +77,8 @@ fn decode_filters(bridge: &Bridge, bytes: &[u8]) -> Option<Filters> {
     bridge.config.keeps_session().then(|| decode_list(list))
 }
 
-/// Format 5 has no field for the QoS, but ignores repetitions. So a confirmed filter is repeated QoS + 1 times.
+/// Encodes the filters as NUL-terminated strings. Format version 5 has no field for the QoS but ignores duplicates, so a
+/// confirmed filter is followed by QoS + 1 extra copies.
 fn encode_list(filters: &Filters) -> String {
     filters
         .iter()
@@ -96,7 +97,7 @@ fn decode_list(list: &str) -> Filters {
     filters
 }
 
-/// Returns whether the list is stored.
+/// Stores the filters of the session at the peer. Returns whether that succeeded.
 pub(crate) async fn save_filters(bridge: &Bridge, store: &BridgeStore, filters: &Filters) -> bool {
     let mut value = filters_header(bridge);
     value.extend_from_slice(encode_list(filters).as_bytes());

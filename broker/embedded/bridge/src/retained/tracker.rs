@@ -17,7 +17,8 @@ pub(super) const MAX_TOPICS: usize = 1_000_000;
 pub(super) const ABSENT: u64 = 0;
 /// A digest that matches no payload, used when the receiver may have any of several values.
 const AMBIGUOUS: u64 = u64::MAX;
-/// A value is stored before its message is routed. A repair waits this long for that message, so as not to duplicate it.
+/// The local broker stores a retained value before it routes the message. The bridge waits this long for that message before it
+/// sends the value itself, to avoid a duplicate.
 const ROUTING_DELAY: Duration = Duration::from_secs(1);
 /// The routing delay at QoS 2, long enough to cover a failover between storing and routing.
 const QOS_2_ROUTING_DELAY: Duration = Duration::from_secs(15);
@@ -41,7 +42,7 @@ pub(super) enum Progress {
     Unknown,
 }
 
-/// The last value forwarded on a topic since its checkpoint.
+/// The last retained value forwarded on a topic since the topic was last reconciled.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Change {
     pub(super) direction: FlowDirection,
@@ -51,7 +52,7 @@ pub(super) struct Change {
     was_queued: bool,
     /// A resent QoS 2 message, which its receiver does not apply a second time.
     pub(super) may_be_ignored: bool,
-    /// The result of [`Change::at_peer`] before this change.
+    /// The digest of the value that the peer was known to have before this change; see [`Change::digest_at_peer`].
     earlier: Option<u64>,
     /// The sequence of the local value whose repair is deferred, and the start of the deferral.
     deferred: Option<(u64, Instant)>,
@@ -59,7 +60,7 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// The last value since the checkpoint that the peer is known to have had.
+    /// Returns the digest of the last value that the peer is known to have had since the topic was last reconciled.
     pub(super) fn at_peer(&self) -> Option<u64> {
         (self.direction == FlowDirection::In || self.progress == Progress::Confirmed)
             .then_some(self.digest)
@@ -67,7 +68,7 @@ impl Change {
     }
 }
 
-/// The action that a checkpoint must take for a topic.
+/// The action that reconciling a topic requires: send the local value to the peer, or save or remove the topic's sync record.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Push,
@@ -96,7 +97,7 @@ pub(crate) struct RetainedTracker {
     /// Values that the peer refused. They are not repaired for a while, since each attempt may cost the connection.
     pub(super) refusals: HashMap<String, (u64, Instant)>,
     pub(super) snapshot: Option<Snapshot>,
-    /// Two-way values whose stored copies an interrupted SUBSCRIBE may have left in the peer's queue.
+    /// Digests, by topic, of bidirectional retained values that an interrupted SUBSCRIBE may have left in the peer's queue.
     pub(super) stale_copies: HashMap<String, u64>,
     round: u64,
 }
@@ -198,7 +199,7 @@ impl RetainedTracker {
         }
     }
 
-    /// Makes the next checkpoint send the local value.
+    /// Marks a topic so that the next reconciliation sends its local retained value to the peer.
     pub(crate) fn repair(&mut self, topic: &str) {
         self.record(topic, FlowDirection::Out, ABSENT, Progress::Unknown, false);
     }
@@ -249,7 +250,7 @@ impl RetainedTracker {
         }
     }
 
-    /// Starts a checkpoint for the topics changed so far.
+    /// Starts a reconciliation round, and returns the topics changed so far.
     pub(super) fn begin_round(&mut self) -> Vec<String> {
         self.round += 1;
         self.changes.keys().cloned().collect()
@@ -297,7 +298,8 @@ impl RetainedTracker {
             {
                 return (!self.defer(topic, change, local, now)).then_some(Action::Push);
             }
-            // A live message can be ahead of the store. Without a sequence, the next connection compares again.
+            // A live message can be forwarded before its value is stored locally. Sequence 0 makes the next connection compare
+            // the values again.
             FlowDirection::Out if !is_equal => (change.digest, 0),
             _ if local.digest == ABSENT => {
                 return self.rows.remove(topic).map(|row| Action::Remove(row.version));

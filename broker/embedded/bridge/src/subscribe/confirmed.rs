@@ -1,5 +1,6 @@
-//! Tracks the filters that need no renewal in the peer's session. MQTT 3.1.1 cannot renew a subscription without queueing its
-//! retained values, and a peer whose queue they fill drops live messages. No I/O.
+//! Tracks the filters that are confirmed to exist in the session at the peer, and so need not be subscribed again. MQTT 3.1.1
+//! cannot resubscribe without queueing the filter's retained values, and a peer whose queue they fill drops live messages. No
+//! I/O.
 //!
 //! Session Present alone is no proof: a CONNECT whose CONNACK was lost may have created an empty session. Filters are therefore
 //! confirmed together, and a message on any of them proves that the session has them all.
@@ -14,7 +15,8 @@ const PERSIST_DELAY: Duration = Duration::from_secs(3_600);
 pub(crate) struct Confirmed {
     /// Reconciled filters with their QoS.
     pub(crate) filters: BTreeMap<String, u8>,
-    /// This process has confirmed them, so it has seen every CONNECT since.
+    /// The filters were confirmed by this process rather than loaded from the store, so it has seen the outcome of every CONNECT
+    /// since.
     is_current: bool,
     extended_at: Option<Instant>,
 }
@@ -29,7 +31,8 @@ impl Confirmed {
         self.extended_at.is_some_and(|at| at.elapsed() < PERSIST_DELAY)
     }
 
-    /// Keeps the `wanted` filters, if the session is the one that they were confirmed in.
+    /// Drops the filters that are no longer `wanted`, or all of them if the session at the peer may not be the one in which they
+    /// were confirmed.
     pub(super) fn review(
         &mut self,
         wanted: &[(String, u8)],

@@ -21,15 +21,17 @@ use crate::wire::{Publish, code_name};
 pub(crate) const SNAPSHOT_ID: usize = 1;
 /// Number of connections that may end during a request before the close is treated as a refusal of that request.
 const MAX_STRIKES: u8 = 3;
-/// The limit of AWS IoT Core.
+/// Maximum filters in one SUBSCRIBE packet; this is the limit of AWS IoT Core.
 pub(crate) const FILTERS_PER_PACKET: usize = 8;
-/// The key of all probes in [`Subscriptions::strikes`]. No filter is empty, so it cannot collide.
+/// The key in [`Subscriptions::failed_requests`] shared by all single-topic lookups of retained values. No filter is empty, so
+/// it cannot collide.
 const PROBE: &str = "";
 /// Maximum time that the peer's backlog may delay the request for retained values.
 const MAX_BACKLOG_WAIT: Duration = Duration::from_secs(60);
 /// The smallest default in-flight window among common brokers.
 pub(crate) const SMALL_WINDOW: usize = 10;
-/// The smallest default queue length among common brokers. A filter with fewer values is renewed even if it is confirmed.
+/// The smallest default queue length among common brokers. A filter with fewer retained values than this is subscribed again
+/// even if it is confirmed, since they cannot overflow the queue.
 const SMALL_QUEUE: usize = 100;
 const MOSQUITTO_QUEUE: usize = 1_000;
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -53,7 +55,7 @@ enum Round<'a> {
 pub(crate) struct Subscriptions {
     /// The filters that the peer's session may have, with the QoS if it was acknowledged.
     pub(crate) active: BTreeMap<String, Option<u8>>,
-    /// The filters that the session is known to have, and the list in the store.
+    /// The filters that the session at the peer is known to have. `stored` is their last persisted list.
     pub(crate) granted: BTreeSet<String>,
     stored: rows::Filters,
     pub(crate) confirmed: Confirmed,
@@ -63,7 +65,8 @@ pub(crate) struct Subscriptions {
     codes: Vec<u8>,
     /// A CONNECT went unanswered. It may have created an empty session, which the next CONNACK reports as present.
     pub(crate) may_be_lost: bool,
-    /// While connecting: the wanted filters with their QoS, and those that a message or SUBACK has proven.
+    /// While connecting: the wanted filters with their QoS. `working` holds those that a message or SUBACK has shown to be
+    /// active.
     watched: Vec<(String, u8)>,
     working: BTreeSet<String>,
 }
@@ -74,7 +77,8 @@ impl Subscriptions {
         self.working.clear();
     }
 
-    /// A message proves a subscription if no other filter matches it. If its QoS is unknown, the message must show that too.
+    /// Marks a filter as working if it is the only one that matches this message. If the subscription's QoS is unknown, the
+    /// message must also have the wanted QoS.
     pub(crate) fn note_message(&mut self, message: &Publish) {
         if self.working.len() == self.watched.len() {
             return;
@@ -107,7 +111,7 @@ impl Subscriptions {
         self.stored = stored;
     }
 
-    /// Whether a filter with this many retained values is left unrenewed.
+    /// Whether `filter`, which has `values` retained values at the peer, need not be subscribed again.
     fn skips_renewal(&self, filter: &str, values: usize) -> bool {
         self.working.contains(filter)
             || (values >= SMALL_QUEUE && self.confirmed.filters.contains_key(filter))
@@ -139,7 +143,8 @@ impl Subscriptions {
 
 impl Relay<'_> {
     pub(crate) fn subscribed(&mut self, codes: Vec<u8>) {
-        // A renewal's SUBACK does not replace that of the request.
+        // Keep the codes of the first SUBACK. A second one answers the immediate resubscription that removes the subscription
+        // identifier.
         if self.peer_state.subscriptions.codes.is_empty() {
             self.peer_state.subscriptions.codes = codes;
         }
@@ -179,8 +184,8 @@ impl Relay<'_> {
         }
     }
 
-    /// Subscribes to get the retained messages of `filters`. The `permanent` ones are immediately renewed without the
-    /// subscription identifier, so that live messages lack it. Returns the number of packets.
+    /// Subscribes to get the retained messages of `filters`. The `permanent` ones are immediately subscribed again without the
+    /// subscription identifier, so that live messages lack it. Returns the number of SUBSCRIBE packets written.
     fn request_snapshot(&mut self, filters: &[(String, u8)], permanent: &[(String, u8)]) -> u8 {
         let (writer, has_ids) = (&mut self.peer.outbox.writer, self.outward.limits.subscription_ids);
         self.peer_state.tracker.peer_marks &= has_ids;
@@ -220,7 +225,8 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// Runs [`Round::Compare`], and confirms the filters that it returns.
+    /// Subscribes to compare retained values ([`Round::Compare`]), and records the compared filters as confirmed. Returns those
+    /// filters.
     pub(crate) async fn subscribe_and_confirm(
         &mut self,
         read: &HashMap<String, usize>,
@@ -244,8 +250,8 @@ impl Relay<'_> {
                 );
             }
         }
-        // Save first. Otherwise, after a crash, one renewed filter would count as proof of others that an empty session still
-        // lacks.
+        // Persist the filter list first. Otherwise, after a crash, one resubscribed filter would count as proof of others that
+        // an empty session still lacks.
         self.save_filters().await;
         let mirrored = self.subscribe(Round::Compare { read, is_new_session }).await?;
         let known = &mut self.peer_state.subscriptions;
@@ -392,7 +398,8 @@ impl Relay<'_> {
         let may_have_backlog = !self.peer_state.tracker.is_peer_reset
             && !self.bridge.topics.filters(FlowDirection::In).is_empty();
         if may_have_backlog {
-            // Steady traffic looks like a backlog, and the peer keeps nothing for a filter that it does not have yet.
+            // Subscribe to missing filters before waiting: steady traffic can prolong the wait, and meanwhile the peer queues
+            // nothing for a filter that it does not have yet.
             self.subscribe(Round::Early).await?;
             self.save_filters().await;
         }
@@ -403,13 +410,14 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// Waits until the peer has no queued messages, which it only has while its window is full. The window's size is unknown,
-    /// but a ping shows how much of it is in use.
+    /// Waits, for at most `limit`, until the peer has no messages queued for the bridge. It has some only while its in-flight
+    /// window is full; the window's size is unknown, but a ping shows how much of it is in use.
     pub(crate) async fn drain(&mut self, limit: Duration) -> Result<()> {
         let (start, mut peak) = (Instant::now(), 0);
         while start.elapsed() < limit {
             let in_use = self.measure_inflight().await?;
-            // Mosquitto exceeds its window after a reconnect, so a high peak proves little at first.
+            // Mosquitto exceeds its in-flight window after a reconnect, so a drop from a high peak does not at first prove that
+            // its queue is empty.
             if in_use * 2 <= peak.min(SMALL_WINDOW) || (in_use < peak && start.elapsed() > MAX_BACKLOG_WAIT) {
                 break;
             }

@@ -41,7 +41,7 @@ pub struct WorkerState {
     /// Stream publishes from this worker's connections, submitted at the end of each read.
     pub(crate) batch: RefCell<PublishBatch>,
     pub(crate) consumers: Maintenance,
-    /// Caches of the most recent header conversions, for publishes and for deliveries.
+    /// Caches of the most recent header conversions, for publishes (`encode_cache`) and for deliveries (`decode_cache`).
     pub(crate) written: RefCell<EncodeCache>,
     pub(crate) read: RefCell<DecodeCache>,
 }

@@ -43,7 +43,7 @@ pub(crate) enum DeliveryKind {
     Getter,
 }
 
-/// Starts a reader, and returns its number.
+/// Starts reading a queue for a consumer or for `basic.get`, and returns the reader's number.
 pub(crate) fn begin(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -298,7 +298,7 @@ pub(crate) fn unsubscribe(connection: &Connection, conn: &Conn, id: Subscription
 
 /// Closes the channel of a reader that has exceeded the consumer timeout.
 fn time_out(connection: &Connection, conn: &Rc<Conn>, reader: u32, timeout: Duration) {
-    // A method in progress must not lose its channel. The next tick tries again.
+    // Do not close the channel while the session is in the middle of a method. The next timer tick tries again.
     if connection.session.borrow().is_busy() {
         return;
     }

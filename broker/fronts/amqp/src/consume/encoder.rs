@@ -3,7 +3,7 @@
 
 use mainstem_core::{Encoder, Entry, Run};
 
-/// Writes nothing, since connections handle every delivery in `pick`.
+/// An encoder that writes nothing, since AMQP connections encode every delivery themselves in `Session::select_deliveries`.
 pub(crate) struct NoEncoder(u8);
 
 /// The field makes the type non-zero-sized, so that the static has a unique address.
@@ -32,9 +32,9 @@ pub(crate) enum SubscriptionId {
     Replies(u16),
     /// The inbox for confirmations of stored acknowledgements.
     Confirmations,
-    /// Shows all nodes that the owner of exclusive queues is connected.
+    /// A marker subscription that shows all nodes that this connection, which owns exclusive queues, is still open.
     Owner,
-    /// Shows all nodes that this reader is its queue's exclusive consumer.
+    /// A marker subscription that shows all nodes that this reader is its queue's exclusive consumer.
     ExclusiveConsumer(u32),
 }
 

@@ -9,7 +9,7 @@ pub(crate) struct Confirms {
     last: u64,
     /// Publishes without an outcome.
     pending: BTreeSet<u64>,
-    /// Publishes whose ack or nack has not been sent yet.
+    /// Sequence numbers of stored publishes whose ack has not been sent yet. `failed` holds those that await a nack.
     stored: Vec<u64>,
     failed: Vec<u64>,
 }

@@ -15,7 +15,7 @@ struct Block {
 }
 
 impl EncodeCache {
-    /// A cached [`encode`].
+    /// Returns the header block that [`encode`] produces, reusing the last result if the arguments are the same.
     pub(crate) fn block(&mut self, address: ExchangeRoute<'_>, raw: &[u8]) -> Rc<[u8]> {
         let last = self.0.as_ref().filter(|last| {
             let last_address = last.address.as_ref().map(|(exchange, key)| (&**exchange, &**key));
@@ -43,7 +43,7 @@ pub(crate) struct DecodeCache {
 }
 
 impl DecodeCache {
-    /// A cached [`Stored::read`].
+    /// Decodes a stored header block with [`Stored::read`], reusing the last result if the arguments are the same.
     pub(crate) fn stored(&mut self, block: &[u8], queue: &str) -> Rc<Stored> {
         let is_last = *self.queue == *queue && *self.block == *block;
         if let Some(stored) = self.stored.as_ref().filter(|_| is_last) {

@@ -52,7 +52,7 @@ pub(crate) struct Content {
     /// Number of `more_keys` that come from `CC`. They precede those from `BCC`.
     cc_count: usize,
     pub(crate) is_mandatory: bool,
-    /// Set if the message reaches `amq.topic`.
+    /// The subjects that the message is published to, if it reaches `amq.topic`.
     pub(crate) subjects: Subjects,
     /// Whether one of `subjects` has a subscriber or a destination.
     pub(crate) has_receiver: bool,
@@ -72,7 +72,7 @@ pub(crate) struct Content {
 }
 
 impl Content {
-    /// The number of outcomes that its confirm or commit waits for.
+    /// Returns the number of storage outcomes that the message's confirm or commit waits for: one per queue and subject.
     pub(crate) fn outcome_count(&self, queues: &[StreamRef]) -> usize {
         queues.len() + self.subjects.count()
     }
@@ -295,8 +295,8 @@ pub(crate) fn check_copied(bytes: usize) -> Result<(), Refusal> {
     }
 }
 
-/// Submits a message to its queues, whose outcomes are counted under `awaited`. An unroutable message is returned if it is
-/// mandatory.
+/// Submits a message to its queues. `awaited` identifies the pending confirm or commit that collects their outcomes. An
+/// unroutable message is returned to the publisher if it is mandatory.
 pub(crate) fn send(
     connection: &Connection,
     conn: &Rc<Conn>,

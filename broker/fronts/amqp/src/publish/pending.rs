@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 /// Maximum number of publishes without an outcome. At the limit, the socket is not read.
 const MAX_PENDING: usize = 16_384;
-/// The same limit for their approximate total size.
+/// Maximum approximate total size of the publishes without an outcome. At the limit, the socket is not read.
 const MAX_PENDING_BYTES: usize = 16 << 20;
 
 /// The operation that completes once all its outcomes have arrived.

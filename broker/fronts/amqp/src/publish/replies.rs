@@ -120,7 +120,8 @@ fn inbox_id_of(key: &[u8]) -> Option<&str> {
     is_valid.then_some(inbox_id)
 }
 
-/// Whether declaring this name succeeds: clients probe for the feature, and responders for their requester.
+/// Whether `name` is a direct reply-to address that `queue.declare` reports as existing. Clients declare the pseudo-queue to
+/// detect the feature, and responders declare a reply address to check that the requester is still there.
 pub(crate) fn exists(account: &Account, name: &str) -> bool {
     name == PSEUDO_QUEUE
         || reply::topic_key(name.as_bytes()).is_some()

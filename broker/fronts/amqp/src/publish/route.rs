@@ -19,7 +19,8 @@ use crate::session::queue::{self, run_task};
 /// Headers with additional routing keys. `BCC` is removed before delivery.
 const CC: &str = "CC";
 const BCC: &str = "BCC";
-/// Limit on the total size of those keys. Each counts one extra byte, since every key is routed separately.
+/// Limit on the total size of the `CC` and `BCC` routing keys. Each counts one extra byte, so that empty keys are limited too,
+/// since every key is routed separately.
 const MAX_MORE_KEYS_BYTES: usize = 16 << 10;
 
 /// Finds the queues of a message, and continues with [`publish::on_routed`].
@@ -78,7 +79,8 @@ pub(crate) fn publish(
 
 fn has_long_headers(content: &Content) -> bool {
     let address = Some((&*content.exchange, &*content.key));
-    // Percent-encoding and the base64 copy together take less than five bytes per byte.
+    // Encode only if the block could be too long: encoding (percent-escapes plus a base64 copy) expands the properties less than
+    // fivefold.
     content.properties.len() > MAX_SHORT_BLOCK_BYTES / 5
         && mainstem_message::amqp::encode(address, &content.properties).len() > MAX_SHORT_BLOCK_BYTES
 }
@@ -109,7 +111,7 @@ fn route(
     }
 }
 
-/// The keys in the headers `CC` and `BCC`.
+/// Returns the routing keys in the `CC` and `BCC` headers, and removes `BCC` from the message.
 fn more_keys(content: &mut Content) -> Result<Vec<Box<[u8]>>, Refusal> {
     let properties = Properties::parse(&content.properties).unwrap_or_default();
     let Some(table) = properties.headers else {

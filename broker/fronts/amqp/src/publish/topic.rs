@@ -1,4 +1,5 @@
-//! Messages that reach `amq.topic`. Each of their keys is a subject, with subscribers and destinations in all protocols.
+//! Publishes messages that reach `amq.topic`. Each of their routing keys maps to a subject, which can have subscribers and
+//! stream destinations in any protocol.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -103,7 +104,8 @@ pub(crate) fn publish(
         headers: &mainstem_message::amqp::encode(None, &content.properties),
         payload: &content.body,
         id: &topics::message_id(&connection.info.message_id(), message),
-        // A mandatory message is not returned if a session matches, so that session must get it.
+        // A mandatory message is not returned to its publisher if a persistent session matches it, so it must be stored for that
+        // session.
         at_least_once: ack.is_some() || content.is_mandatory,
         exclude: &queues.iter().map(StreamRef::id).collect::<Vec<_>>(),
         ..*message

@@ -70,7 +70,8 @@ impl Channel {
         }
     }
 
-    /// The part of [`held_bytes`](Self::held_bytes) that has arrived.
+    /// Returns the part of [`held_bytes`](Self::held_bytes) that was actually received, excluding the announced rest of a
+    /// message's body.
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.held_bytes()
             - self
@@ -89,7 +90,7 @@ impl Channel {
     }
 }
 
-/// The meaning of a frame, given its channel's state.
+/// The action that a frame requires, given its channel's state.
 #[expect(
     clippy::large_enum_variant,
     reason = "there is one at a time, and not for long"
@@ -226,7 +227,7 @@ pub(crate) fn refuse(
         };
         client.channels.insert(number, channel);
     });
-    // An embedded client chooses an HTTP status by the code, which must therefore tell it to retry.
+    // An in-process client maps the reply code to an HTTP status, so a transient error gets a code that maps to a retryable one.
     let code = if refusal.is_transient && connection.info.embedded.is_some() {
         ReplyCode::RESOURCE_ERROR
     } else {

@@ -141,7 +141,7 @@ async fn change_binding(
             permissions::unbind
         };
         requester.check(|principal| rule(principal, link))?;
-        // It must exist to be bound, and not be exclusive to another connection.
+        // The queue must exist to be bound, and must not be exclusive to another connection.
         match requester.find(store, queue).await {
             Err(refusal) if !is_bind && refusal.code == ReplyCode::NOT_FOUND => {}
             found => drop(found?),

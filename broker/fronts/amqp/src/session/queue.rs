@@ -32,7 +32,7 @@ pub(crate) fn account(connection: &Connection) -> Box<str> {
     account.unwrap_or_default()
 }
 
-/// The connection's client, for operations on queues and exchanges.
+/// Returns the identity (principal, virtual host and owner ID) with which this connection operates on queues and exchanges.
 pub(crate) fn requester_of(connection: &Connection, conn: &Rc<Conn>) -> Result<QueueRequester, Refusal> {
     let requester = connection.with_client(|client| QueueRequester {
         principal: client.principal.clone(),
@@ -164,7 +164,8 @@ pub(crate) fn declare(
     };
     let is_exclusive = declare.exclusive && creates;
     if is_exclusive {
-        // Announce the owner before creating the queue, so that a sweep does not take it for an orphan.
+        // Announce the owner before creating the queue, so that the periodic cleanup of ownerless exclusive queues does not
+        // delete it.
         presence::announce_owner(connection, conn, &owner)?;
     }
     run_task(

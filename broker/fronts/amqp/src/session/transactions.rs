@@ -129,7 +129,7 @@ pub(crate) fn rollback(connection: &Connection, conn: &Rc<Conn>, number: u16) ->
 /// Executes the transaction. `tx.commit-ok` is sent once all its publishes and acknowledgements are stored.
 pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, number: u16) -> Result<(), Refusal> {
     let operations = take_operations(connection, number)?;
-    // The configuration may have been reloaded since the publishes.
+    // Check the publishes again, because a reload may have changed permissions or limits since they were buffered.
     for operation in &operations {
         if let TxOperation::Publish(content, _) = operation {
             authorization::check_publish(connection, content)?;

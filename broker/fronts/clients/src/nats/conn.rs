@@ -90,7 +90,7 @@ impl ConnIo for Io {
         self.respond(reply, message);
     }
 
-    // `pick` takes every message, so the core never buffers any for this connection.
+    // `select` takes every message, so the core never buffers output for this connection.
     fn flush(&self, _: &mut Outbound, _: &mut BufferPool) {}
 
     fn disconnect(&self, _: DisconnectReason) {}

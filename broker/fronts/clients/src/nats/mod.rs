@@ -235,7 +235,8 @@ impl Client {
             inbox,
             receiver,
         };
-        // One subscription serves all publishes, unless deny rules could filter it.
+        // All JetStream publishes share one wildcard inbox subscription, unless the principal's deny rules could filter its
+        // deliveries.
         let filter = if expects_pub_ack && !self.principal.is_restricted() {
             format!("{}.*", self.inbox_prefix)
         } else {

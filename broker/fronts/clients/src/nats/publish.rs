@@ -66,7 +66,8 @@ impl Client {
         .await
     }
 
-    /// Publishes in order. The result completes when every durable destination has committed the message.
+    /// Publishes a message, in order with earlier ones. The returned future completes when every durable destination has
+    /// committed it.
     pub async fn publish(&self, message: &Publish<'_>) -> Result<Pending> {
         let (subject, block) = self.encode(message)?;
         let account = &self.principal.account().name;

@@ -139,7 +139,7 @@ impl<S: Session> Connection<S> {
         let account = node.accounts.global();
         let io = Box::new(IoHandle(Rc::downgrade(&connection)));
         let conn = Conn::new(id, account.id, S::encoder(), io);
-        // Only set here.
+        // This is the only place that sets the cell, so it cannot fail.
         let _ = connection.conn.set(Rc::downgrade(&conn));
         local.worker.add(&conn);
         local
@@ -181,7 +181,8 @@ impl<S: Session> Connection<S> {
         self.wake();
     }
 
-    /// Sessions count the messages that their client publishes, and the deliveries that bypass the core.
+    /// Updates the connection's traffic counters. Sessions call it for the messages that their client publishes, and for
+    /// deliveries that bypass the core.
     #[inline]
     pub fn count(&self, add: impl FnOnce(&mut Traffic)) {
         let mut counted = self.counted.get();
@@ -314,7 +315,7 @@ impl<S: Session> Connection<S> {
         }
     }
 
-    /// Nothing is left to write, or nothing can be written.
+    /// Whether no output is left to write, or the socket is broken.
     fn is_drained(&self, conn: &Conn) -> bool {
         self.broken.get() || (conn.pending_bytes() == 0 && !self.transport.borrow().has_wire_bytes())
     }

@@ -68,8 +68,8 @@ impl<S: Session> Connection<S> {
         Ok(progress)
     }
 
-    /// Records activity and drains the inbox again. Messages from other workers go first, because the client may have known of
-    /// them when it wrote.
+    /// Records activity, and drains the worker's inbox again. Messages from other workers are delivered before the new input is
+    /// handled, because the client may already have known of them when it sent that input.
     fn on_read(&self) {
         self.last_activity.set(Instant::now());
         self.local.worker.drain_inbox(None);

@@ -81,7 +81,8 @@ impl<S: Session> Connection<S> {
             out.advance(count, pool);
             self.count(|traffic| traffic.out_bytes += count as u64);
         }
-        // Encoded bytes already count as written, so only this `WouldBlock` gets the rest of them sent.
+        // Bytes that TLS or WebSocket has encoded but not sent already count as written. Report `WouldBlock`, so that the
+        // connection waits for the socket and sends them.
         if transport.has_wire_bytes() {
             return Err(io::ErrorKind::WouldBlock.into());
         }

@@ -66,7 +66,7 @@ pub struct OpenChannel {
     pub number: u16,
     pub confirms: bool,
     pub is_transactional: bool,
-    /// For new consumers; 0 for no limit.
+    /// The prefetch count for new consumers; 0 means no limit.
     pub prefetch: u32,
     pub unacknowledged: usize,
     pub unconfirmed: usize,
@@ -189,7 +189,8 @@ impl<S: InspectSession> Local<S> {
 }
 
 impl ConnectionSource {
-    /// Maps all connections, or those with these IDs. `map` runs on the workers, and must be quick.
+    /// Calls `map` on all connections, or on those with these IDs, and collects the results. `map` runs on the workers, and must
+    /// be quick.
     pub async fn collect<T: Send + 'static>(
         &self,
         node: &Node,

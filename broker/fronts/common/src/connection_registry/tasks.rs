@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use super::{Client, ClientProfile, Totals, Visitor, truncate_name};
 
-/// Lock order: the registry, then an entry.
+/// The open task-based connections of one frontend. Lock order: the registry, then an entry.
 #[derive(Default)]
 pub struct Registry(Mutex<Connections>);
 

@@ -64,7 +64,7 @@ impl Call {
         compute(move || render(&self, &view)).await?
     }
 
-    /// Empty if the route has no such parameter.
+    /// Returns the path parameter `name`, or an empty string if the route has none.
     pub fn path(&self, name: &str) -> &str {
         self.path.get(name).map_or("", String::as_str)
     }
@@ -97,7 +97,7 @@ impl Call {
         }
     }
 
-    /// Older clients fail on fields that they do not know.
+    /// Whether the client has opted in to newer response fields. Older clients fail on fields that they do not know.
     pub fn accepts_new_fields(&self) -> bool {
         self.headers.contains_key("confluent-accept-unknown-properties")
     }
@@ -147,7 +147,7 @@ impl Call {
     }
 }
 
-/// An object's text with its keys sorted and its null members removed.
+/// Returns a JSON object's text with its keys sorted and its null members removed.
 fn canonical(raw: Option<Box<RawValue>>, name: &str, code: Code) -> Result<Option<String>, Error> {
     let Some(raw) = raw else { return Ok(None) };
     let object = Some(raw.get())

@@ -1,4 +1,4 @@
-//! Content negotiation, and forwarding writes.
+//! Middleware for content negotiation, and for forwarding writes to the registry's leader.
 
 use axum::body::Bytes;
 use axum::extract::{Request, State};
@@ -25,7 +25,8 @@ pub async fn content_type(request: Request, next: Next) -> Response {
     response
 }
 
-/// On the leader, writes queue fairly instead of conflicting. If it cannot be reached, this node writes itself.
+/// Forwards writes to the registry's leader, where they queue fairly instead of conflicting. If the leader is unreachable, this
+/// node performs the write itself.
 pub async fn write_on_leader(
     State(registry): State<Registry>,
     caller: Caller,

@@ -58,7 +58,7 @@ impl IntoResponse for Failure {
     }
 }
 
-/// Omits an object's null members.
+/// Serializes a response body, omitting a top-level object's null members.
 pub fn reply(mut body: Value) -> Reply {
     if let Some(object) = body.as_object_mut() {
         object.retain(|_, value| !value.is_null());
@@ -92,12 +92,12 @@ fn hyphenated(guid: Guid) -> String {
 }
 
 impl Call {
-    /// The requested page of a list.
+    /// Renders the requested page of `items` as a JSON array.
     pub fn list(&self, items: impl IntoIterator<Item: Into<Value>>) -> Reply {
         array(self.page(items.into_iter())?.map(|item| reply(item.into())))
     }
 
-    /// The schema in the requested `format`.
+    /// Returns the schema's text, or its serialized Protobuf descriptor if the query has `format=serialized`.
     pub fn text(&self, view: &View, version: &Version) -> Reply {
         Ok(match (version.definition.format, self.query("format")) {
             (Format::Protobuf, Some("serialized")) => view.parse(version)?.serialized(),

@@ -1,4 +1,4 @@
-//! `/schemas`.
+//! Handlers for the `/schemas` routes.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! `/config`, `/mode`, `/contexts` and `/v1/metadata`.
+//! Handlers for the `/config`, `/mode`, `/contexts` and `/v1/metadata` routes.
 
 use axum::http::StatusCode;
 use mainstem_schema_registry::{Code, Config, Error, Mode};
@@ -16,7 +16,7 @@ struct ConfigBody {
     compatibility_policy: Option<String>,
     compatibility_group: Option<String>,
     normalize: Option<bool>,
-    // The rest is rejected: ignoring a rule set could leave fields unencrypted.
+    // Requests that set the fields below are rejected: ignoring a rule set could leave record fields unencrypted.
     alias: Option<IgnoredAny>,
     default_metadata: Option<IgnoredAny>,
     override_metadata: Option<IgnoredAny>,

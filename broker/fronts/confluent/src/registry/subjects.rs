@@ -1,4 +1,4 @@
-//! `/subjects` and `/compatibility`.
+//! Handlers for the `/subjects` and `/compatibility` routes.
 
 use mainstem_schema_registry::{Code, Error, Version, View, compute};
 use serde_json::json;

@@ -10,7 +10,7 @@ use crate::rest::request::Context;
 #[derive(Serialize)]
 pub(crate) struct Placement {
     pub(crate) partition: i32,
-    /// -1 during an election.
+    /// Broker ID of the partition's leader, or -1 during an election.
     pub(crate) leader: i32,
     pub(crate) replicas: Vec<Replica>,
 }
@@ -65,7 +65,8 @@ impl Context {
         settings::describe(&topic.config, (self.proxy.kafka)().max_batch_bytes)
     }
 
-    /// Waits briefly for changes that other nodes have acknowledged. Without a quorum, the local view is served.
+    /// Waits up to a second for this node to apply metadata changes that other nodes have acknowledged. Without a quorum, the
+    /// local view is served.
     pub(crate) async fn refresh_metadata(&self) {
         let _ = tokio::time::timeout(
             std::time::Duration::from_secs(1),

@@ -86,7 +86,8 @@ pub(crate) enum Strategy {
     TopicRecord,
 }
 
-/// How a request selects a format and a schema. Without `id`, `text` or `version`, it is the subject's latest.
+/// A request's choice of format and schema for keys or values. Without `id`, `text` or `version`, the subject's latest schema is
+/// used.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Selector {
     pub(crate) is_key: bool,
@@ -117,7 +118,8 @@ pub(crate) struct Registered {
 }
 
 impl Selector {
-    /// Registers `text` if it is new. A schema that is named by ID or version determines the format.
+    /// Returns the encoder for the selected format and schema, registering `text` if it is new. A schema that is named by ID or
+    /// version determines the format.
     pub(crate) async fn resolve(&self, registry: &registry::Scope, topic: &str) -> Result<Arc<Encoder>> {
         let expected = self.format.and_then(Format::schema_format);
         if let (Some(format), None) = (self.format, expected) {
@@ -180,7 +182,8 @@ impl Selector {
 /// A key or value as valid JSON text; `None` is null.
 pub(crate) type Datum = Option<(Arc<Encoder>, Bytes)>;
 
-/// Encodes keys and values, off the async runtime if any has a schema. `charge` covers the datum being parsed.
+/// Encodes keys and values, off the async runtime if any has a schema. `charge` accounts for the memory needed to parse each
+/// one.
 pub(crate) async fn encode(data: Vec<Datum>, mut charge: Charge) -> Result<Vec<Result<Option<Bytes>>>> {
     let has_schema = data.iter().flatten().any(|(encoder, _)| encoder.schema.is_some());
     let job = move || {

@@ -113,7 +113,8 @@ pub(crate) async fn detached<T: Send + 'static>(
         .map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR.into())
 }
 
-/// An empty body counts as an empty object. As with Confluent, a value of the wrong JSON type is 400, and a violated constraint 422.
+/// Parses a JSON request body; an empty body counts as an empty object. As with Confluent, a value of the wrong JSON type yields
+/// status 400, and a violated constraint 422.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     front_http_common::json(body).map_err(|rejection| match rejection.message.contains("invalid type:") {

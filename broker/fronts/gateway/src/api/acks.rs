@@ -1,4 +1,4 @@
-//! `/v1/acks`
+//! `/v1/acks`: settling leased messages of any protocol.
 
 use axum::extract::Path;
 use serde::Deserialize;

@@ -183,7 +183,7 @@ pub(super) fn refers_to_stream_queue(call: &Call, vhost: Option<&str>, queue: &s
     metadata.is_some_and(|metadata| is_stream_queue(&metadata))
 }
 
-/// The value of `x-stream-offset`, if the read is a replay.
+/// Returns the value for the `x-stream-offset` consumer argument, if the read replays a stream queue.
 fn offset(call: &Call, read: &Read<'_>, queue: &str) -> Result<Option<String>> {
     let default = refers_to_stream_queue(call, call.query::<VhostParams>()?.vhost.as_deref(), queue)
         .then(|| "next".to_owned());

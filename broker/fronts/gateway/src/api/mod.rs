@@ -104,7 +104,7 @@ fn skeleton() -> Value {
     })
 }
 
-/// Adds what all operations share.
+/// Prefixes an OpenAPI operation's ID with its tag, and adds the default error response.
 fn complete(operation: &mut Value) {
     let name = [&operation["tags"][0], &operation["operationId"]]
         .map(|part| part.as_str().unwrap_or_default())
@@ -126,7 +126,7 @@ fn query_names(operation: &Value) -> Vec<String> {
 }
 
 impl Description {
-    /// Refuses unknown parameters: a misspelled `durable` must not turn into a live subscription.
+    /// Rejects HEAD requests and unknown query parameters: a misspelled `durable` must not turn into a live subscription.
     pub(crate) fn check(&self, head: &request::Parts) -> Result<()> {
         if head.method == Method::HEAD {
             return Err(Error::new(

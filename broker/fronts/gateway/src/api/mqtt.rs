@@ -103,7 +103,7 @@ async fn connect_temporary(call: &Call, window: Option<u16>) -> Result<Client> {
 async fn send(client: &mut Client, call: &Call, topic: &str, params: &PublishParams, id: &str) -> Result<()> {
     let qos = params.qos.unwrap_or(client.max_qos.min(1));
     if qos == 0 {
-        // MQTT would drop a forbidden message silently.
+        // Check the permission here: the MQTT frontend would silently drop a forbidden QoS 0 message.
         let (principal, mut subject) = (
             call.clients()
                 .access

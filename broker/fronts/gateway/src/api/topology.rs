@@ -1,4 +1,4 @@
-//! `/v1/amqp`: declaring and deleting.
+//! `/v1/amqp`: declaring and deleting exchanges, queues and bindings.
 
 use axum::Json;
 use axum::extract::Path;

@@ -26,7 +26,7 @@ use crate::session::token::Token;
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 /// Upper limit of `lease`, `wait`, and the time that a subscription is kept without a reader.
 pub(crate) const MAX_DURATION: Duration = Duration::from_secs(600);
-/// The [latency](Options::latency) of a source that does not say whether messages are waiting.
+/// How long a read waits for stored messages if its source does not report whether any are waiting; see [`Options::latency`].
 pub(crate) const UNKNOWN_BACKLOG: Duration = Duration::from_millis(500);
 const DEFAULT_WAIT: Duration = Duration::from_secs(5);
 const STREAM_KEEP: Duration = Duration::from_secs(30);
@@ -173,7 +173,7 @@ impl<'a> Read<'a> {
             .ok_or_else(ended)
     }
 
-    /// Reads from a subscription that was found by its name.
+    /// Reads from an existing named subscription (an MQTT session).
     pub(crate) async fn join(&self, handle: &Handle) -> Result {
         let after = self
             .token()?
@@ -216,7 +216,7 @@ pub(crate) fn ended() -> Error {
     Error::unavailable("the subscription has just ended: try again")
 }
 
-/// The filter in the path, and those in `also`.
+/// Returns the subject or topic filter in the path, followed by those in the `also` query parameter.
 pub(crate) fn filters(call: &Call, first: String) -> Result<Vec<String>> {
     let filters: Vec<_> = [first].into_iter().chain(call.repeated("also")).collect();
     match filters.len() > MAX_FILTERS {

@@ -21,11 +21,12 @@ use super::tracker::Delivery;
 use crate::error::{Error, Result};
 use crate::session::token::Token;
 
-/// Below the 60 s after which proxies commonly close an idle connection.
+/// Interval of keep-alive comments on an idle event stream; below the 60 s after which proxies commonly close an idle
+/// connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 pub(crate) struct Batch {
-    /// `None` for a replay.
+    /// The subscription's token, from which delivery handles are derived. `None` for a replay, whose IDs are stream positions.
     pub(super) token: Option<Token>,
     pub(super) deliveries: Vec<Delivery>,
     pub(super) cursor: Option<String>,
@@ -114,7 +115,7 @@ impl Batch {
     }
 }
 
-/// JSON has no raw line breaks, so a message cannot forge an event.
+/// Formats a server-sent event. JSON has no raw line breaks, so a message cannot forge an event.
 fn event(field: &str, value: &str, data: &impl Serialize) -> String {
     format!(
         "{field}: {value}\ndata: {}\n\n",
@@ -128,7 +129,7 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Cancel safe.
+    /// Waits for the subscription's next batch. Cancel safe.
     async fn next(&mut self) -> Result<Batch> {
         loop {
             tokio::select! {
@@ -154,7 +155,8 @@ impl Feed {
         .into_response())
     }
 
-    /// The stream starts with `cursor` as its ID, so that a client can resume before it has received a message.
+    /// Responds with a stream of server-sent events. It starts with `cursor` as its event ID, so that a client can resume before
+    /// it has received a message.
     pub(super) fn into_events(self, cursor: Option<String>) -> Response {
         let first = format!(
             "retry: 1000\n{}\n",

@@ -34,7 +34,7 @@ impl Source {
         }
     }
 
-    /// Cancel safe.
+    /// Waits for the client's next frame, and adds any message in it to the inbox. Cancel safe.
     pub(super) async fn receive(&mut self) -> Result<()> {
         match self {
             Self::Nats(client) => client.receive().await,
@@ -119,12 +119,12 @@ impl Source {
         }
     }
 
-    /// Requeues unread messages to their queue or consumer. An MQTT session keeps its own.
+    /// Requeues unread messages to their queue or consumer. Does nothing for MQTT, where they stay with the session.
     pub(super) async fn requeue_unread(&mut self) -> Result<()> {
         if matches!(self, Self::Mqtt(..)) {
             return Ok(());
         }
-        // A stream queue does not deliver a message again.
+        // Do not requeue messages from an AMQP stream queue, which never redelivers.
         let can_return = |message: &Message| message.tag.is_some() && position(message) == message.sequence;
         let unread: Vec<_> =
             std::iter::from_fn(|| Some((self.inbox().pop_if(can_return)?.tag?, Verdict::Requeue))).collect();

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::settle::{Action, Settlement};
 use crate::session::token::Token;
 
-/// Size limit of a history. A single batch may exceed it, and is kept in full until the next batch.
+/// Size limit of one subscription's delivery history. A single batch may exceed it, and is kept in full until the next batch.
 const HISTORY_BYTES: usize = 1 << 20;
 /// Histories shrink to zero as the node's buffered messages approach this size, so that they never displace unread messages.
 const NODE_BYTES: usize = 128 << 20;
@@ -39,7 +39,7 @@ pub(super) struct DeliveryTracker {
     history: VecDeque<Delivery>,
     history_bytes: usize,
     pub(super) history_expiry: Option<Instant>,
-    /// Number of the last unleased delivery dropped from the history. Resuming before it is a gap.
+    /// Number of the last unleased delivery dropped from the history. A reader that resumes before it has missed messages.
     last_evicted: u64,
 }
 
@@ -139,7 +139,7 @@ impl DeliveryTracker {
         expired
     }
 
-    /// Returns the verdicts for the source, and the handles that are not leased.
+    /// Applies `settlements` to the leases. Returns the verdicts to send to the source, and the handles that are not leased.
     pub(super) fn settle(&mut self, mut settlements: Vec<Settlement>) -> (Vec<(u64, Verdict)>, Vec<Token>) {
         let unknown = settlements
             .iter()

@@ -35,7 +35,8 @@ const MAX_AGE_NS: i64 = 3_600_000_000_000;
 const MAX_ROWS: i64 = 250_000;
 const MAX_KEY_BYTES: usize = 255;
 
-/// The ID covers the user and the message, so that a reused or guessed key suppresses no other message.
+/// Derives the message ID from the `Idempotency-Key` header. The hash also covers the user, URL and body, so that a reused or
+/// guessed key suppresses no other message.
 pub(crate) fn message_id(call: &Call) -> Result<Option<String>> {
     let Some(key) = call.header("idempotency-key")? else {
         return Ok(None);
@@ -89,7 +90,7 @@ pub(crate) async fn once<F: Future<Output = Result<Published>>>(
     Ok(published.into_response())
 }
 
-/// Retries while the table is moving or has no leader.
+/// Returns the recorded result of an earlier publish with this message ID. Retries while the table is moving or has no leader.
 async fn look_up(call: &Call, streams: &Streams, id: &str) -> Option<Published> {
     let account = &call.principal().account().name;
     let row = loop {

@@ -20,7 +20,7 @@ use crate::publish::idempotency;
 pub(crate) const PATH: &str = "/internal/v1";
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Its JSON form is part of format 5.
+/// An operation that one node asks another to run. Its JSON form is part of cluster format 5 and must not change.
 #[derive(Deserialize, Serialize)]
 pub(crate) enum Operation {
     /// Settles deliveries of one subscription. Returns the handles that are not leased.

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
-/// A token is not a credential: the [registry](super::registry) also checks the user.
+/// Identifies a subscription, transaction or delivery, and the node that holds it. Not a credential: the
+/// [registry](super::registry) also checks the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Token {
     pub(crate) node: u64,

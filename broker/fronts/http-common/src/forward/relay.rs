@@ -24,14 +24,16 @@ use super::{decode, encode};
 use crate::caller::Caller;
 use crate::front::Front;
 
-/// Maximum wait before responding to a pull, well below the call's timeout.
+/// Maximum time that a pull waits for the next response part before it gets an empty one; well below the timeout of calls
+/// between nodes.
 const MAX_PULL_WAIT: Duration = Duration::from_secs(6);
-/// An exchange that is not pulled for this long is cancelled.
+/// A forwarded request is cancelled if its next response part is not pulled for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Chunks that are ready are combined up to this size.
+/// Body chunks that are ready are combined into one response part up to this size.
 const PART_BYTES: usize = 64 << 10;
 
-/// Limit on concurrent exchanges. Each waiting pull occupies one of a peer link's call slots, which replication also needs.
+/// Limit on concurrent forwarded requests. Each waiting pull occupies one of a peer link's call slots, which replication also
+/// needs.
 const MAX_EXCHANGES: usize = 16_384;
 
 type Pull = oneshot::Sender<ForwardResponse>;

@@ -34,7 +34,8 @@ struct Client<'a> {
 
 impl JetStream {
     pub(crate) fn audit(&self, request: &Request, response: &[u8], failed: bool) {
-        // A subscriber to advisories may lack the permission to read the message.
+        // Skip successful message gets: the response contains the message, which a subscriber to advisories may not be permitted
+        // to read.
         if !failed && matches!(Op::parse(&request.subject), Some(Op::MessageGet { .. })) {
             return;
         }

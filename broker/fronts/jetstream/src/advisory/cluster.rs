@@ -31,7 +31,7 @@ impl JetStream {
         }
     }
 
-    /// `node` is the name or ID that the operator gave.
+    /// Publishes the `SERVER.REMOVED` advisory. `node` is the name or ID that the operator gave.
     pub(crate) fn announce_removal(&self, node: &str) {
         self.advise_system_account(
             "SERVER.REMOVED",

@@ -61,13 +61,13 @@ struct AckMetric<'a> {
     consumer: &'a str,
     consumer_seq: u64,
     stream_seq: u64,
-    /// Nanoseconds.
+    /// Time from delivery to acknowledgement, in nanoseconds.
     ack_time: u64,
     deliveries: u64,
 }
 
 impl JetStream {
-    /// Builds the body only if a subscriber or a stream would get it.
+    /// Publishes an advisory. Builds the body only if a subscriber or a stream would receive it.
     pub(super) fn publish_advisory(
         &self,
         account: &Arc<Account>,
@@ -284,7 +284,7 @@ fn event(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
     serde_json::to_vec(&event).unwrap_or_default()
 }
 
-/// 22 alphanumeric characters, the length of nats-server's IDs.
+/// Generates a random ID of 22 alphanumeric characters, the length of nats-server's IDs.
 pub(super) fn id() -> String {
     let letters = rand::rng().sample_iter(rand::distr::Alphanumeric);
     letters.take(22).map(char::from).collect()

@@ -22,7 +22,7 @@ pub(super) struct TransferRequester {
     front: Arc<FrontContext>,
     principal: Principal,
     is_cluster: bool,
-    /// The request's subject, also with the domain's prefix, and its body.
+    /// The request's subject, under the plain API prefix and under the domain's.
     subjects: Vec<String>,
     body: Bytes,
 }
@@ -33,7 +33,7 @@ impl TransferRequester {
         request: &Request,
         transfer: Transfer<'_>,
     ) -> Result<Self, ApiError> {
-        // Without a connection, the user's name would come from a header.
+        // Refuse requests that did not come from a client connection: their user name would come from a header.
         let principal = front
             .access
             .owner(
@@ -63,7 +63,7 @@ impl TransferRequester {
         self.principal.user()
     }
 
-    /// Whether the request would be permitted now.
+    /// Checks that the transfer is still permitted under the user's current permissions.
     pub(super) fn check(&mut self) -> Result<(), ApiError> {
         self.principal = self
             .front

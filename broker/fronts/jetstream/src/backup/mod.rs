@@ -185,7 +185,8 @@ fn api_error(error: BackupError, err_code: u16, operation: &str) -> ApiError {
 /// Passes a client's messages to its transfer.
 enum Listener {
     Acks(mpsc::Sender<()>),
-    /// Reply subjects and payloads. Other connections are ignored: they would act with the requester's permissions.
+    /// Passes on the reply subject and payload of each restore chunk from the given connection. Other connections are ignored:
+    /// they would act with the requester's permissions.
     Chunks(Source, mpsc::Sender<(Bytes, Bytes)>),
 }
 

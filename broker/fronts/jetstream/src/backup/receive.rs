@@ -16,13 +16,14 @@ use crate::ops::stream_create;
 use crate::{json as api_json, now_ns};
 
 const QUEUED_CHUNKS: usize = 4;
-/// Keeps the final response within a client's payload limit.
+/// Maximum number of warnings in the final response, to keep it within a client's payload limit.
 const MAX_WARNINGS: usize = 100;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Options {
-    /// A map, because a struct would also accept an array, which the guard does not read.
+    /// The stream's configuration. Parsed as a map, because a struct would also accept a JSON array, which the permission guard
+    /// does not inspect.
     config: serde_json::Map<String, Value>,
     /// Ignored, because the archive also contains the state.
     #[serde(rename = "state")]

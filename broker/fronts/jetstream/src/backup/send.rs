@@ -20,7 +20,8 @@ use crate::json as api_json;
 use crate::json::info::StreamState;
 use crate::json::stream::StreamConfig;
 
-/// The `nats` CLI subscribes only after the response, and until then its wildcard for responses would swallow the chunks.
+/// How long to wait for a subscription to the exact deliver subject. The `nats` CLI subscribes only after the response, and
+/// until then its wildcard inbox subscription would swallow the chunks.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 const SUBSCRIBE_INTERVAL: Duration = Duration::from_millis(5);
 const INTEREST_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,7 +36,7 @@ struct Options {
     /// Ignored, because checksums are always verified.
     #[serde(rename = "jsck")]
     _check_messages: bool,
-    /// Applies only to cluster backups.
+    /// Skips unavailable streams instead of failing. Applies only to cluster backups.
     skip_unavailable: bool,
 }
 
@@ -148,7 +149,7 @@ impl Sender {
             .map_err(snapshot_error)?
         {
             buffer.extend_from_slice(&bytes);
-            // The last chunk must not be empty.
+            // Keep at least one byte for the last chunk: an empty message would end the archive.
             while buffer.len() > self.chunk_bytes {
                 self.send(&buffer.split_to(self.chunk_bytes)).await?;
             }

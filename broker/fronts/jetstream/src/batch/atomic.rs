@@ -35,7 +35,7 @@ pub(super) struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// `None` without a batch ID.
+    /// Parses the batch headers. Returns `None` if there is no batch ID.
     pub(super) fn parse(block: &'a [u8]) -> Option<Self> {
         let (mut found, mut id) = (Self::default(), None);
         for (name, value) in headers::lines(block) {

@@ -18,7 +18,7 @@ use crate::{headers, publish};
 
 /// Default limits on open batches: per stream and per node.
 const DEFAULT_MAX_OPEN: (u64, u64) = (1000, 50_000);
-/// Messages per acknowledgement, shared by the batches of a stream.
+/// Target number of messages between acknowledgements, divided among a stream's open batches.
 const WINDOW: u64 = 500;
 /// Capacity of a batch's queue. The account's buffer limit pauses publishers before it is reached.
 const MAX_WAITING: usize = 1 << 17;
@@ -290,7 +290,8 @@ impl Batch {
         }
     }
 
-    /// Returns whether an acknowledgement is due. If so, moves the interval towards this batch's share of the window.
+    /// Advances `acknowledged` by whole intervals, and returns whether an acknowledgement is due. If so, also moves the interval
+    /// towards this batch's share of `ACK_WINDOW`.
     fn advance(&mut self) -> bool {
         let intervals = (self.seq - self.acknowledged) / self.interval;
         if intervals > 0 {

@@ -59,7 +59,7 @@ impl Batches {
         })
     }
 
-    /// Returns false unless the message belongs to a kind of batch that the stream allows.
+    /// Handles the message if it belongs to a kind of batch that the stream allows, and returns whether it did.
     pub(super) fn try_accept(self: &Arc<Self>, ingest: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool {
         let accepted = match reply.ends_with(FAST_SUFFIX) {
             true => ingest

@@ -20,7 +20,7 @@ use crate::sources::Origins;
 pub(crate) enum InfoDetail {
     /// Adds the server's version and API level.
     WithVersions,
-    /// Omits them, as list entries do.
+    /// Omits the version and API level, as entries of list responses do.
     ListEntry,
 }
 
@@ -165,7 +165,7 @@ impl From<streams::StreamSummary> for StreamState {
 }
 
 impl StreamInfo {
-    /// `now_ns` is the time of the request.
+    /// Converts the stream service's info to its JSON form. `now_ns` is the time of the request.
     pub(crate) fn new(info: streams::StreamInfo, detail: InfoDetail, now_ns: u64) -> Self {
         let mut config = StreamConfig::from(info.config);
         if detail == InfoDetail::WithVersions {
@@ -230,7 +230,8 @@ struct Sequences {
     last_active: Time,
 }
 
-/// All groups of a consumer share one pin, which is reported under the first.
+/// A priority group and its pinned client. All groups of a consumer share one pinned client, which is reported under the first
+/// group.
 #[derive(Debug, Serialize)]
 struct PriorityGroup {
     group: Box<str>,
@@ -250,7 +251,7 @@ impl From<streams::SeqInfo> for Sequences {
 }
 
 impl ConsumerInfo {
-    /// `now_ns` is the time of the request.
+    /// Converts the stream service's info to its JSON form. `now_ns` is the time of the request.
     pub(crate) fn new(info: streams::ConsumerInfo, detail: InfoDetail, now_ns: u64) -> Self {
         let pause_remaining = info.config.pause_until_ns.saturating_sub(now_ns);
         let pinned = info.pinned.as_ref();

@@ -80,9 +80,10 @@ pub(crate) fn read<Body: DeserializeOwned + Default>(body: &[u8], strict: bool) 
     }
 }
 
-/// Like [`read`], but a body that does not start with `{` or `[` counts as empty.
+/// Like [`parse_body`], but a body that does not start with `{` or `[` counts as empty.
 ///
 /// # Errors
+///
 /// 10025 for invalid JSON.
 pub(crate) fn read_optional<Body: DeserializeOwned + Default>(
     body: &[u8],

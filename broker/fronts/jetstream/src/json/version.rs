@@ -46,7 +46,7 @@ fn mark(metadata: &mut Metadata, required: &str) {
     metadata.insert(REQUIRED_LEVEL_KEY.into(), required.into());
 }
 
-/// Adds the response-only keys.
+/// Adds this server's version and API level to the metadata in a response.
 pub(crate) fn add_server_version(metadata: &mut Metadata) {
     metadata.insert(VERSION_KEY.into(), NATS_VERSION.into());
     metadata.insert(LEVEL_KEY.into(), API_LEVEL.to_string().into());

@@ -28,7 +28,7 @@ pub(super) struct MetaCluster {
     pending: u64,
 }
 
-/// Returns `None` on a standalone node.
+/// Describes the metadata group. Returns `None` on a standalone node.
 pub(super) fn meta(jetstream: &JetStream) -> Option<MetaCluster> {
     let streams = jetstream.streams().filter(|streams| streams.is_clustered())?;
     let group = streams.metadata_group_info();
@@ -70,7 +70,7 @@ fn replicas(jetstream: &JetStream, group: &GroupInfo, local_node: u64) -> Vec<Re
 }
 
 impl JetStream {
-    /// Empty unless this node leads the metadata group.
+    /// Returns the metadata group's followers; empty unless this node leads that group.
     pub(crate) fn metadata_replicas(&self) -> Vec<Replica> {
         meta(self).map(|meta| meta.replicas).unwrap_or_default()
     }
@@ -138,7 +138,7 @@ fn find_problem(jetstream: &JetStream, request: &Request) -> Option<String> {
         return None;
     }
     let groups = streams.groups();
-    // A stalled group comes first: what stalls it can also keep the new leaders of other groups from taking over.
+    // Report a stalled group first: the cause of the stall can also keep other groups' new leaders from taking over.
     if let Some(stalled) = groups
         .iter()
         .find(|group| group.is_stalled && group.leader.is_some())

@@ -76,7 +76,7 @@ struct Collected {
 /// The combined backlog of one stream's consumers.
 #[derive(Clone, Copy, Default)]
 struct Backlog {
-    /// Summed over all consumers.
+    /// Messages pending delivery, summed over all consumers.
     pending: u64,
     ack_pending: u64,
     /// Lag of the slowest consumer.

@@ -33,7 +33,7 @@ pub(super) async fn create(
             "the deliver subject is reserved".to_owned(),
         ));
     }
-    // An update keeps the pause, and with it the required API level.
+    // An update keeps an existing pause. Copy it now, because a pause raises the required API level that is recorded next.
     if let Some(existing) = context
         .streams
         .consumer_config(context.account, stream, &config.name)

@@ -1,6 +1,7 @@
 //! `STREAM.IMPORT`, which a migration uses to fill a stream that is marked as importing. Requests are idempotent.
 //!
-//! The body is a [`Head`] on one line, followed by messages: an [`Item`] on one line, and then its subject, headers and payload.
+//! The body is an [`ImportHeader`] on one line, followed by messages: a [`MessageHeader`] on one line, and then the message's
+//! subject, headers and payload.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +22,8 @@ use crate::json::time::Time;
 use crate::json::version;
 use crate::now_ns;
 
-/// Maximum lead of the origin's clock over this node's. A stream's timestamps must ascend, and a move carries them over to a
-/// whole group.
+/// Maximum time by which the origin server's clock may be ahead of this node's. A stream's timestamps must ascend, and moving
+/// the stream would carry a future timestamp over to a whole Raft group.
 const MAX_SKEW_NS: u64 = 60_000_000_000;
 
 #[derive(Default, Deserialize)]
@@ -47,7 +48,7 @@ impl Head {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Schedules {
-    /// Firings up to this time have happened on the origin.
+    /// Scheduled messages due up to this time have already fired on the origin server.
     fired_until: Time,
     /// The sequence of each schedule, and the `Nats-Schedule-Next` of its latest stored copy.
     next: Vec<(u64, Option<Time>)>,
@@ -269,9 +270,9 @@ async fn import_consumer(
         .await?)
 }
 
-/// Creates the holding consumers of a mirror or source at the position of the origin's consumer. The feed then acknowledges the
-/// messages that are already copied. A holding consumer created by the feed itself would start after them and leave them in the
-/// stream.
+/// Creates the consumers that retain this stream's messages for a mirror or source, at the position of the origin server's
+/// consumer. The copying task then acknowledges the messages that are already copied. If that task created the consumers itself,
+/// they would start after those messages and leave them in the stream.
 async fn import_hold(
     context: &Context<'_>,
     format: Format5,

@@ -1,4 +1,4 @@
-//! Handlers of API operations, one file per family.
+//! Handlers of JetStream API requests, one file per group of related operations.
 
 mod account;
 mod consumer_control;

@@ -13,7 +13,7 @@ use wire_kafka::messages::{
 use crate::admin::configs::{describe_topic_configs, to_created_config};
 use crate::connection::Context;
 
-/// Maximum number of entries in a request whose results list all settings.
+/// Maximum number of entries in a CreateTopics or DescribeConfigs request, whose response lists all settings of each entry.
 pub(crate) const MAX_DESCRIBED: usize = 20_000;
 pub(crate) const MANUAL_ASSIGNMENT_UNSUPPORTED: &str = "manual replica assignment is not supported";
 

@@ -27,7 +27,7 @@ const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("transaction.version"
 pub(crate) struct Context<'a> {
     scope: Scope<'a>,
     pub(crate) client: &'a Client,
-    /// For cluster metadata.
+    /// The stream service, used for cluster metadata.
     pub(crate) streams: &'a Streams,
     pub(crate) version: i16,
     pub(crate) client_id: Option<&'a str>,

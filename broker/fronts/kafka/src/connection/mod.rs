@@ -41,7 +41,7 @@ use crate::publish::produce;
 /// Limits on the number and total size of Produce requests that await their commit.
 const MAX_WAITING: usize = 64;
 const MAX_WAITING_BYTES: usize = 64 << 20;
-/// Replaces [`MAX_WAITING`] for `acks=0`, whose producers do not limit their requests in flight.
+/// Replaces [`MAX_PENDING_PRODUCES`] for `acks=0`, whose producers do not limit their requests in flight.
 const MAX_UNACKNOWLEDGED: usize = 16_384;
 const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
 
@@ -273,7 +273,7 @@ impl Connection {
             if wants_response {
                 return Ok((reply.write(&response), bytes));
             }
-            // Closing is the only way to make this producer refresh its metadata.
+            // An `acks=0` producer gets no response, so closing the connection is the only way to make it refresh its metadata.
             let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
             match partitions.find(|partition| !partition.error.is_none()) {
                 Some(failed) => Err(CloseReason::ProduceFailed(failed.error.0)),

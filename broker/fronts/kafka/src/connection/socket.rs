@@ -42,7 +42,10 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
+    /// Wraps an accepted connection.
+    ///
     /// # Errors
+    ///
     /// The socket cannot be registered with the runtime.
     pub(crate) fn new(accepted: Accepted<()>, charge: Charge) -> io::Result<Self> {
         let transport = Transport::new(accepted.stream, accepted.layers, accepted.permit)?;

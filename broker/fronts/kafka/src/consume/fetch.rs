@@ -25,7 +25,7 @@ pub(crate) fn isolation(level: i8) -> Isolation {
     }
 }
 
-/// Waits until there is enough data, an error, or the request's deadline.
+/// Handles Fetch: waits until there is enough data, an error, or the request's deadline.
 pub(crate) async fn respond(
     context: &Context<'_>,
     mut request: FetchRequest,
@@ -48,7 +48,7 @@ pub(crate) async fn respond(
         .min(request.max_bytes.max(0) as usize);
     let mut watches: Vec<GrowthWatch> = Vec::new();
     loop {
-        // The first batch can exceed a small `max_bytes`.
+        // Reserve at least `LOW_MEMORY_FETCH_BYTES`, because the first batch can exceed a small `max_bytes`.
         let reserved = [max_bytes.max(REDUCED_BYTES), REDUCED_BYTES]
             .into_iter()
             .find(|bytes| client.memory.reserve(*bytes));

@@ -115,7 +115,7 @@ async fn end_of_epoch(
     wanted: &EpochPartition,
 ) -> Result<(i32, i64), ErrorCode> {
     context.check_epoch(topic, wanted.partition, wanted.current_epoch)?;
-    // A new leader may not have applied all that the client has seen.
+    // Look up the latest offset first, which waits until a new leader has applied all records that the client may have seen.
     context
         .find_offset(topic, wanted.partition, Seek::Latest, Isolation::ReadUncommitted)
         .await?;

@@ -38,7 +38,7 @@ pub(crate) async fn respond(context: &Context<'_>, request: OffsetFetchRequest) 
     for OffsetsGroup { group, topics, .. } in request.groups {
         let found = match context.client.memory.reserve(bytes) {
             _ if bytes > MAX_RESPONSE_BYTES => Err(ErrorCode::POLICY_VIOLATION),
-            // Clients retry on this code.
+            // The memory budget is exhausted. Clients retry on this code.
             false if bytes > 0 => Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
             _ => {
                 context

@@ -176,7 +176,7 @@ fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<ClientEntry> {
     let facts = &pair.connection.info;
     pair.connection.with_client(|client| {
         let outbox = &client.outbox;
-        // A client on live delivery has no backlog beyond its in-memory queue.
+        // Only a client that reads from the stream has a backlog there; one on live delivery has just its in-memory queue.
         let is_behind = matches!(outbox.state, Feed::Behind | Feed::Reading);
         let filters = match is_behind {
             true => client

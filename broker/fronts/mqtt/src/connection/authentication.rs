@@ -87,9 +87,11 @@ fn close_reason(connection: &Connection, error: AuthError) -> CloseReason {
     }
 }
 
-/// Applies a reloaded configuration. A connection that has no slot in its account's limit yet is rechecked when it takes one.
+/// Rechecks a connection's user after a configuration reload. A connection that does not count towards its account's limit yet
+/// is skipped, and rechecked when it is admitted.
 ///
 /// # Errors
+///
 /// The connection must be closed.
 pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
     let front = &connection.local.front;

@@ -171,7 +171,8 @@ fn close_older_connection(
             .is_none_or(|seat| seat.user.as_deref() == user)
     };
     if is_same_user {
-        // The new connection does not wait for a commit, and must not overtake these publishes.
+        // Release the old connection's deferred publishes now: the new connection does not wait for their commit, and must not
+        // overtake them.
         old.connection
             .with_client(|client| client.defers_publishes = false);
         retain::release(&old.connection, &old.conn);
@@ -219,8 +220,8 @@ fn start_lookup(
     Ok(())
 }
 
-/// Retries the lookup after the admitting write conflicted, because the previous connection wrote its final record or the
-/// session ended. First undoes everything based on the stale record.
+/// Retries the session lookup after the write of the new session record conflicted, because the previous connection wrote its
+/// final record or the session ended. First undoes everything based on the stale record.
 ///
 /// Returns false if the client is already admitted or has used up its attempts.
 pub(crate) fn retry_lookup(connection: &Connection, conn: &Rc<Conn>) -> bool {
@@ -330,7 +331,8 @@ fn attach_session(
     let has_state = stored
         .as_ref()
         .is_some_and(|stored| stored.record.expiry_s > 0 || stored.record.will.is_some());
-    // Clients also resend after a clean start. `has_state` holds, so the record is replaced before the CONNACK.
+    // Keep the old record's list of unacknowledged publishes even after a clean start, because clients resend them then too.
+    // `has_state` holds, so the record is replaced before the CONNACK.
     let resends = stored
         .as_ref()
         .map(|stored| &stored.record)
@@ -351,7 +353,7 @@ fn attach_session(
         && account_streams.is_some()
         && !connect_options.is_assigned
         && !is_in_process(connection);
-    // An earlier record is overwritten now, and deleted when the client disconnects.
+    // An existing session record is overwritten now, and deleted when the client disconnects.
     let must_replace = if registers { has_state } else { seq > 0 };
     let needs_record = account_streams.is_some()
         && (connect_options.expiry_s > 0 || connect_options.will.is_some() || must_replace);

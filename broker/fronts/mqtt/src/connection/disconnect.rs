@@ -70,7 +70,7 @@ fn finish_session(connection: &Connection, conn: &Rc<Conn>, client: &Client, rea
     }
     let front = &connection.local.front;
     let storage = front.store().zip(client.account_streams.clone());
-    // A shutdown is not the client's fault: it gets `mqtt.return_grace`, as after a crash.
+    // On shutdown, delay the will by `mqtt.return_grace`, as after a crash, so that the client can reconnect first.
     let is_stopping = matches!(
         reason,
         CloseReason::WithCode {

@@ -81,8 +81,8 @@ impl Session {
         }
     }
 
-    /// Whether retained messages are being written or read. Only packets that can [join](Self::can_join) that work are handled
-    /// meanwhile.
+    /// Whether retained messages are being written or read. Meanwhile, only packets accepted by [`Self::can_pass_barrier`] are
+    /// handled.
     pub(crate) fn has_barrier(&self) -> bool {
         self.client
             .as_ref()
@@ -299,13 +299,14 @@ pub(crate) fn pick(
     {
         live.insert(run.subject.into());
     }
-    // On a captured subject, a NATS reply subject is for the PubAck. Other reply addresses are in the headers.
+    // Hide the reply subject if a stream captures the message: it is then meant for the JetStream PubAck. Other reply addresses
+    // are in the headers.
     let hides_reply = run.entries.iter().any(|entry| !entry.reply.is_empty())
         && client
             .account_streams
             .as_ref()
             .is_some_and(|account_streams| account_streams.routes.is_captured(run.subject));
-    // The session gets such a message from the stream instead.
+    // Skip messages that are stored in the MQTT message stream: a QoS 1 or 2 subscription receives them from there.
     let is_from_stream = |entry: &Entry| {
         let block = &run.body(entry)[..entry.header_len as usize];
         (hides_reply && !entry.reply.is_empty())
@@ -374,7 +375,7 @@ pub(crate) fn check_keep_alive(connection: &Connection, conn: &Rc<Conn>, now: In
     let (is_waiting, last_inbound, timeout) = {
         let session = connection.session.borrow();
         let timeout = session.client.as_ref().map(|client| client.keep_alive_timeout);
-        // The client's pings are not read while the broker waits.
+        // Suspend the keep alive while input is paused for retained messages, since the client's pings are not read then.
         let last_inbound = if session.has_barrier() {
             now
         } else {

@@ -1,4 +1,4 @@
-//! The store's calls to the connections of a worker.
+//! Callbacks through which the MQTT store reaches a worker's connections.
 
 use std::sync::Arc;
 

@@ -87,7 +87,7 @@ fn on_read(connection: &Connection, conn: &Rc<Conn>, found: Vec<Message>, next: 
             }
         }
         outbox.cursor = next;
-        // If the read has caught up with the feed, all later messages will still be offered live.
+        // If the read has caught up with the live feed of the message stream, all later messages will be offered by that feed.
         outbox.state = if next >= position {
             FeedState::Live
         } else {

@@ -65,7 +65,8 @@ impl Claim {
             return Ok(Outcome::Unchecked);
         }
         let subject = [MESSAGES.prefix, SUBJECT].concat();
-        // A claim is withdrawn by deleting it. The next claim includes the withdrawn one's sequence in its ID.
+        // A claim is withdrawn by deleting it. The next claim includes the withdrawn claim's sequence in its message ID, to get
+        // past deduplication.
         let mut withdrawn = 0;
         loop {
             let id = format!("{}/{withdrawn}", self.key);
@@ -99,8 +100,8 @@ impl Claim {
     }
 }
 
-/// Claims the shared QoS 2 deliveries of the record that was just committed, and then [completes](persistence::complete) it.
-/// Returns false if it has none.
+/// Claims the shared QoS 2 deliveries in the session record that was just committed, and then [completes](persistence::complete)
+/// the save. Returns false if the record has none.
 pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) -> bool {
     let found = connection.with_client(|client| {
         let shares = client.shares.as_mut()?;
@@ -186,7 +187,8 @@ fn deliver(connection: &Connection, conn: &Rc<Conn>, decided: &[(u16, SharedDeli
     outbox::pump(connection, conn);
 }
 
-/// The connection closed before the message was sent. A persistent session keeps it; a temporary one returns it to the group.
+/// Handles a claim whose connection closed before the message was sent. A persistent session keeps the message; a temporary one
+/// returns it to the group.
 async fn abandon(
     store: Arc<Store>,
     account_streams: Arc<AccountStreams>,

@@ -28,7 +28,7 @@ struct Targets(Vec<Target>);
 #[derive(Clone, Copy)]
 struct Target {
     conn: u64,
-    /// The client's publisher mark, for `no_local`.
+    /// Hash that identifies the client as a publisher, for `no_local`.
     client: u32,
     options: Options,
     /// Messages up to this sequence predate the subscription.

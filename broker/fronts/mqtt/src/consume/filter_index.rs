@@ -14,7 +14,7 @@ impl Value for Positions {
 }
 
 impl FilterIndex {
-    /// Each item is the subject filters of one subscription, which do not overlap.
+    /// Builds the index. Each item is the subject filters of one subscription, which do not overlap each other.
     pub(crate) fn new<'a>(subscriptions: impl Iterator<Item = &'a Vec<Vec<u8>>>) -> Self {
         let mut trie = Trie::<Positions>::default();
         for (position, filters) in subscriptions.enumerate() {

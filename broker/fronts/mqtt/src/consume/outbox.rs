@@ -42,7 +42,7 @@ pub(crate) struct Outbox {
     pub(crate) unsaved_acks: u32,
     /// Subscriptions added while the client is behind, each with the last sequence that predates it.
     pub(crate) new_subscriptions: HashMap<Box<str>, u64, foldhash::fast::RandomState>,
-    /// Whether the read in progress was started before one of those subscriptions, and must be repeated.
+    /// Whether the backlog read in progress started before one of `new_subscriptions` was added, and must be repeated.
     pub(crate) is_outdated: bool,
 }
 
@@ -360,7 +360,8 @@ pub(crate) fn redeliver(connection: &Connection, conn: &Rc<Conn>, open: &[Redeli
     if open.is_empty() {
         return;
     }
-    // The record holds neither the retain flag nor the subscription identifiers of a delivery.
+    // Index the subscriptions to recompute each delivery's retain flag and subscription identifiers, which the session record
+    // does not hold.
     let subscriptions = [false, true].map(|are_shared| {
         let candidates = connection
             .with_client(|client| retained::subscriptions(client, are_shared))
@@ -392,7 +393,8 @@ pub(crate) fn redeliver(connection: &Connection, conn: &Rc<Conn>, open: &[Redeli
                 write(connection, conn, message, &delivery, open.id, true);
                 continue;
             }
-            // The client may remember the packet ID, and would discard the next message with it as a duplicate.
+            // The QoS 2 message can no longer be delivered, but send PUBREL anyway: the client may remember the packet ID, and
+            // would discard the next message with it as a duplicate.
             on_pubrec(connection, conn, open.id, ReasonCode::SUCCESS);
             continue;
         }

@@ -49,12 +49,13 @@ struct Replay {
     /// The last sequence to replay, estimated until the first page is read. Later values reach the subscriptions as ordinary
     /// messages.
     last: u64,
-    /// Whether it began on an earlier connection, which may have sent its QoS 0 messages.
+    /// Whether the replay began on an earlier connection, which may have sent its QoS 0 messages.
     is_resumed: bool,
 }
 
 impl Replay {
-    /// Whether one read can also serve `others`. A message that matched both would be owed twice.
+    /// Whether one read can also serve the subscriptions `others`. They must not overlap with this replay's, since a message
+    /// that matched both would have to be delivered twice.
     fn can_merge(&self, others: &[ReplaySubscription]) -> bool {
         let overlaps = |filter: &Vec<u8>| {
             self.subscriptions
@@ -75,7 +76,7 @@ pub(crate) struct Replays {
     active: VecDeque<Replay>,
     /// Replays that continue once the queued messages are sent.
     postponed: Vec<Replay>,
-    /// The sequences in the outbox's queue, in its order.
+    /// Stream sequences of the retained messages in the outbox's queue, grouped by replay, in queue order.
     queued: VecDeque<(Replay, VecDeque<u64>)>,
     queued_bytes: usize,
     unacknowledged: Vec<(u16, Arc<Message>)>,
@@ -193,7 +194,8 @@ pub(crate) fn request(connection: &Connection, subscriptions: Vec<ReplaySubscrip
     });
 }
 
-/// Continues what an earlier connection left [unsent](Replays::unsent), for the subscriptions that still exist.
+/// Resumes the retained replays that an earlier connection left [unsent](Replays::unsent), for the subscriptions that still
+/// exist.
 pub(crate) fn resume(client: &mut Client, unsent: &[(Vec<u8>, u64, u64)]) {
     if unsent.is_empty() {
         return;

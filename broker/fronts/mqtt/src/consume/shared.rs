@@ -306,7 +306,7 @@ fn on_message(
             consumer_seq,
             delivered,
         };
-        // The consumer's leading wildcard matches `$` topics, but no member's does.
+        // Acknowledge and skip `$` topics: the consumer's leading wildcard matches them, but an MQTT filter's does not.
         if share.options.starts_with_wildcard && message.subject.starts_with(b"$") {
             return Some((client.account_streams.clone()?, shared_delivery, AckKind::Ack));
         }
@@ -390,7 +390,8 @@ pub(crate) fn decline(connection: &Connection, id: u16) {
     });
 }
 
-/// A share under which the client may receive a resent message. Session records do not say which one delivered it.
+/// Returns a share name under which the client is permitted to receive a resent message. Session records do not store which
+/// shared subscription delivered it.
 pub(crate) fn permitting_group(client: &Client, message: &Message) -> Option<Arc<[u8]>> {
     let shares = client
         .shares
@@ -400,7 +401,7 @@ pub(crate) fn permitting_group(client: &Client, message: &Message) -> Option<Arc
     groups.find(|group| message.check(&client.principal, Some(group)).is_ok())
 }
 
-/// The QoS 2 deliveries that are not yet known to be this session's, with their consumers.
+/// Returns the packet ID and consumer of each shared QoS 2 delivery that this session has not yet claimed.
 pub(crate) fn unclaimed(client: &Client) -> Vec<(u16, Box<str>)> {
     let Some(shares) = &client.shares else {
         return Vec::new();

@@ -285,7 +285,8 @@ fn authorize(connection: &Connection, filter: &str, options: Options) -> Option<
     connection.with_client(|client| options.authorize(&client.principal, filter))?
 }
 
-/// Adds or replaces a subscription; `since` is as in [`register`]. After an error the client has none for this filter.
+/// Adds or replaces a subscription; `since` is as in [`register`]. After an error, the client has no subscription for this
+/// filter.
 fn set(
     connection: &Connection,
     conn: &Rc<Conn>,

@@ -14,7 +14,7 @@ use crate::publish::storing::Incoming;
 
 /// Maximum number of unacknowledged publishes. At the limit, the socket is not read.
 const MAX_AWAITED: usize = 4_096;
-/// The same limit for the payloads kept until acknowledgement.
+/// Maximum total size of the payloads kept until acknowledgement. At the limit, the socket is not read.
 const MAX_KEPT_BYTES: usize = 32 << 20;
 
 /// A client's unacknowledged publishes and unreleased packet IDs.
@@ -22,7 +22,7 @@ const MAX_KEPT_BYTES: usize = 32 << 20;
 pub(crate) struct Inbound {
     /// Pending acknowledgements, which are sent in the order of the publishes.
     awaited: VecDeque<PendingAck>,
-    /// The publish number of the front of `awaited`.
+    /// The publish number of the front of `pending_acks`.
     first_number: u64,
     /// Unreleased QoS 2 packet IDs, each with a random nonce for its deduplication ID. A retransmission reuses the nonce.
     pub(crate) received: HashMap<u16, u32, foldhash::fast::RandomState>,
@@ -31,7 +31,7 @@ pub(crate) struct Inbound {
     /// Packet IDs whose messages may or may not be stored, such as those from an earlier connection.
     unconfirmed: HashSet<u16, foldhash::fast::RandomState>,
     kept_bytes: usize,
-    /// Set only in a cluster.
+    /// Keeps this connection's publishes in order at their destinations. Set only in a cluster.
     pub(crate) pipeline: Option<Pipeline>,
     pub(crate) deferred: Option<Box<Deferred>>,
     /// Exceeding Receive Maximum at QoS 2 ends the connection. Clients that replay a backlog often ignore the limit, and would
@@ -51,9 +51,9 @@ struct PendingAck {
     /// Number of writes whose outcome is still pending.
     pending_writes: u8,
     code: ReasonCode,
-    /// Kept if it may have to be quarantined or recognized later, or is a retransmission.
+    /// The message, kept if it may have to be quarantined or recognized when resent, or is itself a retransmission.
     message: Option<Arc<Incoming>>,
-    /// Set once a QoS 1 message has been routed.
+    /// Tracks which destinations have stored the message. Set once a QoS 1 message has been routed.
     copies: Option<Copies>,
 }
 
@@ -129,7 +129,8 @@ impl Inbound {
         Some(self.awaited(number)?.copies.insert(committed.into()).clone())
     }
 
-    /// Prepares for the retry of a QoS 1 message that gets a negative PUBACK, if this client makes one.
+    /// Remembers a QoS 1 message that gets a negative PUBACK, so that a resend is recognized. Only for clients that retry when a
+    /// destination is full.
     pub(crate) fn expect_retry(&mut self, number: u64, sessions: StreamId) {
         if self.retries_when_full
             && let Some(awaited) = self.awaited(number)

@@ -29,7 +29,7 @@ use crate::session::persistence::{self, AfterSave};
 /// The core's limit on subject tokens also bounds topic levels.
 const MAX_LEVELS: usize = subject::MAX_TOKENS;
 
-/// Limits the cost of a delivery, which converts properties one by one.
+/// Maximum number of properties in a message. Limits the cost of a delivery, which converts them one by one.
 const MAX_PROPERTIES: usize = 4_096;
 
 /// The size and reply subject of a message, for checking limits and permissions.
@@ -181,7 +181,7 @@ pub(crate) fn publish(
         .and_then(|()| subject_of(connection, &topic))
     {
         Ok(subject) => subject,
-        // A disconnected bridge would be sent the same message again, and never get past it.
+        // Refuse only this message for a bridge: if disconnected, it would send the same message again and never get past it.
         Err(CloseReason::WithCode { code, .. }) if is_in_process(connection) => {
             refuse(connection, conn, packet, code);
             return Ok(());

@@ -31,7 +31,8 @@ pub(crate) struct Deferred {
     messages: Vec<Arc<Incoming>>,
 }
 
-/// Whether the value is written before the message is routed, which needs a permission that is known in advance.
+/// Whether the retained value is written before the message is routed. That requires knowing in advance that the publish is
+/// permitted, which rules out API subjects.
 pub(super) fn writes_before_routing(connection: &Connection, subject: &[u8]) -> bool {
     !subject.starts_with(API_PREFIX)
         && connection.with_client(|client| client.defers_publishes && client.principal.may_publish(subject))
@@ -145,12 +146,14 @@ pub(crate) fn on_written(
     });
     let Some(waited) = waited.flatten() else { return };
     if result.is_ok() && waited >= takeover::HANDOVER_TIMEOUT {
-        // This node may have been paused since the commit. Writing the session shows that the connection still owns it.
+        // The write took so long that another node may have taken the session over. Write the session record first, which
+        // succeeds only if this connection still owns it.
         connection.with_client(|client| client.saved.has_record |= client.saved.seq > 0);
         return persistence::save(connection, conn, Some(AfterSave::Release));
     }
     release(connection, conn);
-    // Another node can only take over and fence a connection that has a record, and a full store may have refused the first one.
+    // Another node can only take over and fence a connection that has a session record. Write one now if a full store refused it
+    // at connect time.
     let needs_record = connection.with_client(|client| {
         result.is_ok() && !client.is_id_assigned && !std::mem::replace(&mut client.saved.has_record, true)
     });

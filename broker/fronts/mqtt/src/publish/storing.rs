@@ -25,7 +25,8 @@ use crate::session::persistence::{self, AfterSave};
 
 /// The publish number of a QoS 0 message, which has no acknowledgement.
 pub(crate) const NO_ACK: u64 = u64::MAX;
-/// An MQTT 3 client resends a refused message as soon as it is disconnected, so this limits its rate of attempts.
+/// Delay before disconnecting an MQTT 3 client whose message was refused. It resends as soon as it is disconnected, so this
+/// limits its rate of attempts.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// A PUBLISH that outlives the read buffer.
@@ -86,7 +87,7 @@ pub(crate) fn store(connection: &Connection, conn: &Rc<Conn>, Accepted { authori
         authorized.store(sender, &incoming.message(), None);
         return;
     }
-    // A repeated API request must reach its handler, which is a live subscriber.
+    // Do not track the destinations of an API request: a repeated one must reach its handler again, which is a live subscriber.
     let is_tracked = incoming.qos == QoS::AtLeastOnce && !incoming.subject.starts_with(API_PREFIX);
     let copies = is_tracked
         .then(|| {
@@ -105,7 +106,7 @@ pub(crate) fn store(connection: &Connection, conn: &Rc<Conn>, Accepted { authori
         front: FrontId::MQTT,
         ticket: &ticket(connection, conn, TicketKind::Inbound, incoming.number).encode(),
     };
-    // The sessions' stream is always a destination, so only a resend can have none left.
+    // No destination is left to wait for. This happens only for a resend, since the MQTT message stream is always a destination.
     if !authorized.store(sender, &message, Some(ack)) {
         finish(connection, conn, incoming.number, ReasonCode::SUCCESS);
     }
@@ -176,7 +177,8 @@ pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, number: u64, 
     if code.is_error()
         && connection.with_client(|client| client.inbound.release_refused(number, code)) == Some(true)
     {
-        // The client may reuse the packet ID. If it survived a crash, the new message would count as a duplicate.
+        // Save the freed packet ID before refusing: the client may reuse it, and if it were still in the record after a crash,
+        // the new message would count as a duplicate.
         return persistence::save(connection, conn, Some(AfterSave::Refuse(number, code)));
     }
     finish(connection, conn, number, code);

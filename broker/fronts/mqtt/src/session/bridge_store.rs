@@ -30,12 +30,12 @@ pub struct BridgeStore {
     store: Arc<Store>,
     account_streams: Arc<AccountStreams>,
     bridge: String,
-    /// `None` until all nodes support format 5.
+    /// The stream that holds the bridges' rows; `None` until all nodes support format 5.
     table: OnceCell<Option<StreamRef>>,
 }
 
 impl Front {
-    /// `None` if the account has no streams.
+    /// Opens a bridge's storage. Returns `None` if the account has no streams.
     #[crate::boxed]
     pub async fn bridge_store(&self, account: &str, bridge: &str) -> Result<Option<BridgeStore>, Error> {
         let Some(store) = self.store_for(account) else {

@@ -28,7 +28,7 @@ pub(crate) struct Client {
     pub(crate) is_id_assigned: bool,
     /// Replaced on each reload.
     pub(crate) principal: Principal,
-    /// The account's limit, cached for the publish path.
+    /// The account's payload size limit, cached for the publish path.
     pub(crate) max_payload: usize,
     pub(crate) version: Version,
     /// The client is disconnected after this long without a packet: 1.5 times its keep alive.
@@ -55,9 +55,9 @@ pub(crate) struct Client {
     pub(crate) inbound: Inbound,
     pub(crate) outbox: Outbox,
     pub(crate) saved: SaveState,
-    /// `None` until it joins a shared subscription.
+    /// The client's shared subscriptions; `None` until it joins one.
     pub(crate) shares: Option<Box<SharedSubscriptions>>,
-    /// `None` if the account has no streams here, which limits the client to QoS 0.
+    /// The account's MQTT streams; `None` if it has none on this node, which limits the client to QoS 0.
     pub(crate) account_streams: Option<Arc<AccountStreams>>,
     /// Subjects of live messages delivered during a retained replay. Their retained values are older, and are skipped.
     pub(crate) live_subjects: RefCell<Option<HashSet<Box<[u8]>>>>,

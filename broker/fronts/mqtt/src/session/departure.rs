@@ -26,7 +26,7 @@ pub(crate) struct Departure {
     store: Arc<Store>,
     account_streams: Arc<AccountStreams>,
     key: (StreamId, Vec<u8>),
-    /// The process and the connection.
+    /// The process ID and connection ID that identify the closed connection in the session record.
     owner: (u64, u64),
     /// The sequence of the connection's record, if known.
     seq: Option<u64>,
@@ -69,7 +69,8 @@ impl Departure {
         mut last: Record,
         will: Option<Authorized>,
     ) {
-        // Committing this proves that the connection was not replaced, and keeps the will across a crash.
+        // Write a record that includes the will first: its commit proves that the connection was not replaced, and keeps the
+        // will across a crash.
         let with_will = will.as_ref().map(|will| Record {
             attached_process: self.owner.0,
             conn: self.owner.1,
@@ -77,7 +78,7 @@ impl Departure {
             ..last.clone()
         });
         let must_keep = |record: &Record| record.expiry_s > 0 || record.will.is_some();
-        // The first write does not wait for the task, so that a shutdown includes it.
+        // Submit the first write here rather than in the spawned task, so that a shutdown includes it.
         if let Some(first) = with_will.as_ref().or(must_keep(&last).then_some(&last))
             && self.seq.is_some()
         {

@@ -116,7 +116,8 @@ impl SaveState {
     }
 }
 
-/// A temporary session is never resumed. Its record only holds the will, and keeps a backlog and shared subscriptions alive.
+/// Whether this save must write a session record. A temporary session is never resumed: its record only holds the will, and
+/// keeps a backlog and shared subscriptions alive.
 fn needs_record(client: &Client, after: Option<&AfterSave>) -> bool {
     let saved = &client.saved;
     client.expiry_s > 0
@@ -159,7 +160,7 @@ pub(crate) fn register(connection: &Connection, conn: &Rc<Conn>, after: AfterSav
     send(connection, conn);
 }
 
-/// Handles a record that was certainly not written.
+/// Handles a session record write that definitely failed.
 fn on_refused(connection: &Connection, conn: &Rc<Conn>, error: &Error) {
     if connection.with_client(|client| client.saved.has_record) == Some(false) {
         tracing::debug!(
@@ -296,7 +297,8 @@ pub(crate) fn put(
             bytes,
             &conditions,
         )?,
-        // A full store also accepts a registration, since it is small and is deleted with its connection.
+        // The record that only registers a temporary connection is accepted even by a full store, since it is small and is
+        // deleted with its connection.
         false => batch.to_free_space(&account_streams.sessions, bytes),
     };
     let message = store::message(&subject, b"", payload, conditions);

@@ -44,7 +44,8 @@ pub(crate) fn publish(
         return is_trace_only;
     }
     let dest = request.dest.as_bytes();
-    // The broker publishes the report, so the API would not check it against this user.
+    // Refuse `$JS.` destinations: the broker publishes the report itself, so the JetStream API would not check it against this
+    // user's permissions.
     let may_report = conn.may_publish(dest) && !dest.starts_with(b"$JS.");
     if !may_report || ops::publish::is_reserved(dest) {
         publisher.end_run();

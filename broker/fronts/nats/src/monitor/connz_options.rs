@@ -50,7 +50,7 @@ pub enum ConnState {
 /// Sort order of the connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Sort {
-    /// Ascending, which is also the order of their start times.
+    /// By connection ID, ascending, which is also the order of the connections' start times.
     #[default]
     Cid,
     /// This and the following variants, up to `Rtt`, sort in descending order.
@@ -192,7 +192,7 @@ impl Sort {
             Self::BytesTo => connections.sort_by_key(|c| Reverse(c.traffic.out_bytes)),
             Self::BytesFrom => connections.sort_by_key(|c| Reverse(c.traffic.in_bytes)),
             Self::Last => connections.sort_by_key(|c| Reverse(c.last_activity)),
-            // The longest idle is the one whose last activity is oldest.
+            // Longest idle first, which means oldest last activity first.
             Self::Idle => connections.sort_by_key(|c| c.last_activity),
             Self::Stop => connections.sort_by_key(|c| Reverse(ended(c))),
             Self::Rtt => connections.sort_by_key(|c| Reverse(c.rtt)),

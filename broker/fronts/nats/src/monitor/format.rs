@@ -53,7 +53,7 @@ impl Number {
         Self(milliseconds as f64 / 1000.0)
     }
 
-    /// Returns 0 if `total` is not positive.
+    /// Returns `part / total`, or 0 if `total` is not positive.
     pub(crate) fn ratio(part: f64, total: f64) -> Self {
         Self(if total > 0.0 { part / total } else { 0.0 })
     }

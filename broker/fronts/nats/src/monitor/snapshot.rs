@@ -99,7 +99,7 @@ pub struct RouteSnapshot {
     pub last_activity: Option<SystemTime>,
     pub rtt: Option<Duration>,
     pub pending_bytes: u64,
-    /// `in` counts messages received from the peer.
+    /// Traffic on the link; the `in_*` fields count messages received from the peer.
     pub traffic: Traffic,
     /// Number of dropped messages that were destined for the peer.
     pub dropped: u64,
@@ -159,7 +159,7 @@ pub struct ConnSnapshot {
     pub stalls: u64,
     /// Number of subscriptions, now or at the time of closing.
     pub subscription_count: usize,
-    /// Filled in only if the query needs them.
+    /// The connection's subscriptions, filled in only if the query needs them.
     pub subscriptions: Vec<SubSnapshot>,
     /// `name`, `lang` and `version` come from CONNECT, and are empty if it omitted them.
     pub name: String,
@@ -196,7 +196,7 @@ pub struct CloseInfo {
 pub struct TlsSnapshot {
     /// `1.2` or `1.3`.
     pub version: String,
-    /// The IANA name.
+    /// The cipher suite's IANA name.
     pub cipher_suite: String,
     /// Whether the handshake preceded INFO.
     pub handshake_first: bool,
@@ -234,7 +234,7 @@ pub struct AccountSnapshot {
     pub is_system: bool,
     pub jetstream: bool,
     pub connections: usize,
-    /// Traffic of its clients. `in` counts their publishes.
+    /// Traffic of the account's clients; the `in_*` fields count their publishes.
     pub traffic: Traffic,
     pub slow_consumers: u64,
     pub interest: InterestSnapshot,

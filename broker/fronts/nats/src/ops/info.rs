@@ -22,7 +22,7 @@ pub(crate) fn send(connection: &Connection, conn: &Rc<Conn>, connect_info: bool)
     if let Some(addr) = plaintext.filter(|_| facts.tls.is_none()) {
         (info.tls_required, info.tls_verify, info.tls_available) = (false, false, false);
         info.port = addr.port();
-        // Nodes announce only their TLS ports.
+        // Advertise no peers to a plaintext client: nodes announce only their TLS ports.
         info.connect_urls.clear();
     }
     if connect_info {

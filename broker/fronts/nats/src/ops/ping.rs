@@ -15,7 +15,7 @@ const FIRST_PING_DELAY: Duration = Duration::from_secs(2);
 /// Interval at which the round-trip time is measured again, even on a busy connection.
 const RTT_REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// PING from the client.
+/// Handles a PING from the client.
 pub(crate) fn ping(connection: &Connection, conn: &Rc<Conn>) {
     connection
         .local
@@ -32,7 +32,7 @@ pub(crate) fn ping(connection: &Connection, conn: &Rc<Conn>) {
     }
 }
 
-/// PONG from the client.
+/// Handles a PONG from the client.
 pub(crate) fn pong(connection: &Connection) {
     let mut session = connection.session.borrow_mut();
     session.pings_out = 0;
@@ -59,7 +59,8 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     let config = connection.local.front.config.load();
     let (awaits_auth, next_ping) = {
         let session = connection.session.borrow();
-        // The timeout stops at CONNECT, because password verification may be queued for longer.
+        // The authentication timeout no longer applies once CONNECT has arrived, because password verification may be queued for
+        // longer.
         (session.awaits_auth && !session.connected, session.next_ping)
     };
     if awaits_auth && now >= connection.info.start + Duration::from_millis(config.auth_timeout_ms) {

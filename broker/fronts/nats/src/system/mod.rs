@@ -27,10 +27,10 @@ use options::ServerFilter;
 
 const PREFIX: &str = "$SYS.REQ.SERVER.";
 const PING: &str = "PING";
-/// Requests beyond this many are dropped.
+/// Capacity of the request queue. Further requests are dropped.
 const MAX_QUEUED_REQUESTS: usize = 256;
 const MAX_CONCURRENT_REQUESTS: usize = 8;
-/// A request that takes longer gets no response.
+/// Time limit for handling a request; a request that exceeds it gets no response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The type of request, selected by the subject's last token.

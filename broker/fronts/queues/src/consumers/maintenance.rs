@@ -10,10 +10,11 @@ use mainstem_queues::Backend;
 
 use super::{ConsumerHost, Demand, Event, pump, with_readers};
 
-/// Shorter than the time that a new leader waits for consumers to claim their messages.
+/// Interval of the maintenance tick. Shorter than the time that a new leader waits for consumers to claim their unacknowledged
+/// messages.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A frontend's state on one worker.
+/// A frontend's consumer maintenance state on one worker.
 #[derive(Default)]
 pub struct Maintenance {
     /// Connections with readers or unconfirmed acknowledgements. A timer task runs while there are any.

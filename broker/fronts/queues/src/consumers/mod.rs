@@ -1,5 +1,5 @@
-//! The queue consumers of a connection: inboxes, flow control and acknowledgements. A frontend implements [`Host`], which
-//! encodes deliveries and reports events in its protocol.
+//! The queue consumers of a connection: inboxes, flow control and acknowledgements. A frontend implements [`ConsumerHost`],
+//! which encodes deliveries and reports events in its protocol.
 
 mod maintenance;
 mod readers;
@@ -34,7 +34,7 @@ pub trait ConsumerHost: Protocol {
     /// The ID of the subscription whose runs the frontend passes to [`on_inbox_run`].
     fn inbox_id(reader: u32) -> Vec<u8>;
 
-    /// `None` before the login.
+    /// Returns the connection's readers and principal; `None` before the login.
     fn readers(&mut self) -> Option<(&mut Readers<Self::Reader>, &Principal)>;
     /// Visits each reader with its number and demand.
     fn for_each_reader(&mut self, visit: impl FnMut(u32, &mut Reader, Demand));
@@ -51,7 +51,7 @@ pub trait ConsumerHost: Protocol {
 
 #[derive(Clone, Copy, Debug)]
 pub enum Demand {
-    /// A limit in addition to the reader's prefetch.
+    /// The client accepts up to this many more messages, a limit in addition to the reader's prefetch.
     UpTo(usize),
     /// The frontend requests single messages.
     Manual,
@@ -75,9 +75,10 @@ pub enum Event {
     Unconfirmed(u64),
     /// A delivery arrived while the session was borrowed. The connection must close, which requeues it.
     Undeliverable,
-    /// The queue holds a durable subscription's copy of a denied subject. The connection must close, which requeues it.
+    /// The queue holds a durable subscription's copy of a message whose subject the user is denied. The connection must close,
+    /// which requeues the message.
     Denied,
-    /// Twice a second while the connection has readers.
+    /// Sent twice a second while the connection has readers.
     Tick,
 }
 
@@ -94,7 +95,7 @@ pub struct Delivery<'a> {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReaderOptions<'a> {
-    /// Messages count as acknowledged once the socket has taken them.
+    /// Messages count as acknowledged once they are written to the socket.
     pub auto_ack: bool,
     pub prefetch: u32,
     /// Lower-priority consumers get messages only while this one is at its prefetch limit.
@@ -102,7 +103,7 @@ pub struct ReaderOptions<'a> {
     /// Start position in a stream queue.
     pub offset: Offset,
     pub filter: Option<&'a StreamFilter>,
-    /// Applied by the queue's leader, unless empty.
+    /// A message selector expression, applied by the queue's leader. Empty for none.
     pub selector: &'a str,
 }
 
@@ -204,7 +205,8 @@ pub fn closable_readers<H: ConsumerHost>(connection: &Connection<H>) -> Vec<u32>
     numbers
 }
 
-/// Call it from [`Session::sent`](front_common::Session::sent).
+/// Schedules a [`pump`] if the connection was waiting for its output to drain. Call it from
+/// [`Session::sent`](front_common::Session::sent).
 pub fn on_sent<H: ConsumerHost>(connection: &Connection<H>) {
     let mut blocked = H::maintenance(&connection.local.state).blocked.borrow_mut();
     if !blocked.is_empty()

@@ -1,4 +1,4 @@
-//! Tracks pending frames. A frame that involves streams completes when all of them have reported an outcome.
+//! Tracks pending frames. A frame that writes to streams completes when every one of those streams has reported an outcome.
 
 use std::collections::HashMap;
 

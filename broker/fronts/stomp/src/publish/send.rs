@@ -37,7 +37,7 @@ const STALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A message's headers and resolved destinations.
 pub(crate) struct Message {
     queues: Vec<StreamRef>,
-    /// Set if it goes to a topic.
+    /// Subject for live subscribers; set if the message goes to a topic.
     subject: Option<Vec<u8>>,
     from_exchange: bool,
     /// Exchange name for metrics; empty for a queue, and `None` for a topic.
@@ -274,7 +274,7 @@ fn message_headers<'a>(frame: &Frame<'a>) -> Result<Vec<stomp::Header<'a>>, Refu
     Ok(headers)
 }
 
-/// The frame's header block, in which a `/temp-queue/` is replaced by an address that responders can use.
+/// Encodes the frame's header block, replacing a `/temp-queue/` in `reply-to` with an address that responders can use.
 fn encode_headers(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -335,7 +335,7 @@ fn subscribe_reply_inbox(
 /// A payload, and the reference-counted buffer that contains it, if there is one.
 type Payload<'a> = (&'a [u8], Option<&'a Bytes>);
 
-/// Publishes a message to its topic. Returns whether it is being stored.
+/// Publishes a message to its topic, if it has one. Returns whether a stream is storing it.
 fn publish(
     connection: &Connection,
     conn: &Rc<Conn>,

@@ -94,7 +94,8 @@ pub(crate) fn route(
     Ok(Some((queues, reaches_topic)))
 }
 
-/// Announces the connection as an owner of exclusive queues.
+/// Subscribes the connection to its owner subject, which shows that the owner of its exclusive queues is still connected.
+/// Returns the owner ID.
 pub(crate) fn register_owner(connection: &Connection, conn: &Rc<Conn>) -> Result<Box<str>, Refusal> {
     let (owner, id) = (connection.local.front.owner(conn), Id::Owner.write());
     if conn.subscription(&id).is_none() {

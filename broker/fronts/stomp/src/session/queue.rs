@@ -58,8 +58,8 @@ pub(crate) fn check_subscription(
         .map_err(|error| refusal(error, frame, declaration))
 }
 
-/// Returns the stream of the queue that a SUBSCRIBE consumes, after checking permissions and exclusivity. `None` as for
-/// [`find`].
+/// Returns the stream of the queue that a SUBSCRIBE consumes, after checking permissions and exclusivity. `None`: a lookup is
+/// pending, and the frame must be retried.
 pub(crate) fn readable(
     connection: &Connection,
     conn: &Conn,

@@ -25,7 +25,7 @@ pub(crate) struct Transactions {
 }
 
 enum Operation {
-    /// With its payload and its `destination` header.
+    /// A buffered SEND: the resolved message, its payload and its `destination` header.
     Send(Message, Vec<u8>, Box<str>),
     Acknowledge(Acknowledgement),
 }
@@ -125,7 +125,7 @@ pub(crate) fn commit(
     frame: &Frame<'_>,
 ) -> Result<FrameStatus, Refusal> {
     let operations = take(connection, &frame.require("transaction")?)?;
-    // The configuration may have been reloaded since the sends.
+    // Authorize the sends again: permissions may have been reloaded since they were buffered.
     for operation in &operations {
         if let Operation::Send(_, payload, destination) = operation {
             send::authorize(connection, conn, destination, payload.len())?;

@@ -179,7 +179,7 @@ impl Server {
     }
 }
 
-/// Warnings for the settings that have no counterpart.
+/// Returns a warning for each RabbitMQ setting that Mainstem does not support. `only` restricts this to one virtual host.
 fn unsupported_settings(definitions: &Value, only: Option<&str>) -> Vec<String> {
     let mut skipped = Vec::new();
     for item in items(definitions, "parameters")
@@ -221,7 +221,8 @@ fn unsupported_settings(definitions: &Value, only: Option<&str>) -> Vec<String> 
         .collect()
 }
 
-/// The item without unknown queue arguments. Warns of those, and of policy keys that have no effect.
+/// Returns a copy of `item` without unknown queue arguments. Adds a warning for each of those, and for each policy key that has
+/// no effect.
 fn without_unsupported(kind: &str, item: &Value, warnings: &mut Vec<String>) -> Value {
     let mut warn = |name: &str| warnings.push(format!("{}: {name:?} has no effect", describe(kind, item)));
     let keys = item["definition"]

@@ -92,8 +92,7 @@ impl Server {
         }
     }
 
-    /// Runs a command that uses JetStream, which always acts on the user's own account. Fails if `--account` names another
-    /// account.
+    /// Runs a JetStream-based command, which always acts on the user's own account. Fails if `--account` names another account.
     async fn in_own_account(
         &self,
         account: Option<&str>,
@@ -101,7 +100,7 @@ impl Server {
         command: impl Future<Output = Result<()>>,
     ) -> Result<()> {
         let Some(name) = account else { return command.await };
-        // The broker refuses another account to all but system account users, and they have no queues of their own.
+        // This request fails for another account unless the user belongs to the system account, which has no queues of its own.
         self.amqp_request("QUEUE.LIST", account, json!({ "name": queue }))
             .await?;
         let result = command.await;
@@ -226,7 +225,7 @@ impl Server {
         };
         let mut map = HeaderMap::new();
         for (name, value) in headers {
-            // Under their own names, these two would be user headers.
+            // Map these two to AMQP properties; under their own names they would be ordinary user headers.
             let name = match &*name {
                 "expiration" => "AMQP-Expiration",
                 "priority" => "AMQP-Priority",

@@ -179,7 +179,8 @@ impl Connection {
             "notifications" => self.is_silent = !parse_bool(value)?,
             "notifications_local_only" => self.notifies_only_locally = parse_bool(value)?,
             "bridge_tls_use_os_certs" if !parse_bool(value)? => {}
-            // An encrypted connection must not turn into a plain one.
+            // These options imply TLS. Enable it even if the option is unsupported, so that the bridge does not fall back to
+            // plaintext.
             "bridge_tls_use_os_certs" | "bridge_capath" | "bridge_psk" | "bridge_identity" => {
                 self.tls.get_or_insert_default();
                 return Ok(caveat(option, value));
@@ -219,7 +220,7 @@ impl Connection {
         ensure!(qos <= 2, "the QoS must be 0, 1 or 2");
         let (mut filter, mut local, mut remote) = (word(0, ""), word(3, ""), word(4, ""));
         if filter.is_empty() {
-            // The prefixes are whole topics, and their common ending can serve as the filter.
+            // With an empty pattern, the two prefixes are complete topic names, so their common suffix serves as the filter.
             let mut endings = local.char_indices().map(|(at, _)| &local[at..]);
             let Some(ending) = endings.find(|ending| remote.ends_with(ending)) else {
                 return Ok(Some(
@@ -324,7 +325,7 @@ fn number(value: &str) -> Result<u32> {
         .context("expected a number")
 }
 
-/// A YAML flow mapping. JSON scalars are valid YAML.
+/// Formats `keys` as a YAML flow mapping. JSON scalars are valid YAML.
 fn inline(keys: &Keys) -> String {
     let pairs: Vec<_> = keys
         .iter()

@@ -26,7 +26,7 @@ fn quoted(text: &str) -> String {
     escape::json(&Value::from(text).to_string())
 }
 
-/// The `permissions` key, indented by `indent` spaces.
+/// Renders the `permissions` key as YAML, indented by `indent` spaces.
 fn permissions_yaml(permissions: &Permissions, indent: usize) -> String {
     let list = |subjects: &[String]| {
         subjects

@@ -57,7 +57,7 @@ pub(super) async fn info(server: &Server, stream: &str) -> Result<Value> {
     call(server, &format!("STREAM.INFO.{stream}"), &json!({})).await
 }
 
-/// `None` if there is no such stream.
+/// Returns a stream's info, or `None` if the stream does not exist.
 pub(super) async fn find(server: &Server, stream: &str) -> Result<Option<Value>> {
     match info(server, stream).await {
         Err(error) if code(&error) == Some(STREAM_NOT_FOUND) => Ok(None),
@@ -102,7 +102,7 @@ pub(super) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Nanoseconds since the Unix epoch; 0 for a time that is unset or invalid.
+/// Parses a timestamp into nanoseconds since the Unix epoch; 0 if it is unset or invalid.
 pub(super) fn nanos(time: &str) -> u64 {
     let time = time.parse::<jiff::Timestamp>().ok();
     time.and_then(|time| time.as_nanosecond().try_into().ok())

@@ -29,7 +29,7 @@ struct Pairs<'a> {
     copy: Reader<'a>,
     last_seq: u64,
     max_age_ns: u64,
-    /// The target's clock, as last seen.
+    /// The target server's time at the last stream info request.
     target_ns: u64,
     last_progress: Instant,
 }
@@ -151,7 +151,8 @@ pub(super) async fn reconcile(
     Ok(kept)
 }
 
-/// Checks that a stream of the target is a complete copy of `original`, without changing it. Returns notes on what has happened since.
+/// Checks that a stream on the target is a complete copy of `original`, without changing it. Returns notes on the differences
+/// that have arisen since the migration.
 pub(super) async fn check_complete(task: &Task<'_>, original: &Value, copy: &Value) -> Result<Vec<String>> {
     let config = &original["config"];
     let state = &original["state"];
@@ -160,7 +161,8 @@ pub(super) async fn check_complete(task: &Task<'_>, original: &Value, copy: &Val
     let is_same_end = is_same("last_seq") && (state["messages"] == 0 || is_same("last_ts"));
     let may_be_consumed = is_same_end && config["retention"] != "limits";
     let [mut same, mut consumed, mut generated, mut extra] = [0_u64; 4];
-    // Since the migration, each server may have generated messages of its own. No copied message can follow those.
+    // Since the migration, each server may have generated messages itself (such as advisories). A message common to both cannot
+    // follow the first of them.
     let mut first_generated = None;
     let mut pairs = Pairs::new(task, config, 0, last_seq);
     while let Some(pair) = pairs.next().await? {
@@ -174,7 +176,7 @@ pub(super) async fn check_complete(task: &Task<'_>, original: &Value, copy: &Val
             Pair::Extra(_) => extra += 1,
             Pair::Missing(_) if may_be_consumed => consumed += 1,
             Pair::Missing(message) | Pair::Different(message, _) if is_generated(&message)? => {
-                // The copy's limits may have evicted those before the first common message.
+                // Ignore generated messages before the first common message: the copy's limits may have evicted them.
                 first_generated = first_generated.or((same > 0).then_some(message.seq));
                 generated += 1;
             }

@@ -1,4 +1,4 @@
-//! Copying consumers, and the positions of those that serve mirrors and sources (holds).
+//! Copies consumers. A consumer that feeds a mirror or sourcing stream is called a hold, and only its position is copied.
 
 use anyhow::{Context as _, Result, bail};
 use serde_json::{Value, json};
@@ -93,7 +93,8 @@ pub(super) async fn copy(
     Ok(notes)
 }
 
-/// Imports this stream's holds into its upstream streams whose copies were completed before this stream existed on the target.
+/// Imports the holds (consumers that feed this stream) into upstream streams whose copies were completed before this stream
+/// existed on the target.
 pub(super) async fn copy_holds_in_origins(task: &Task<'_>, config: &Value) -> Result<()> {
     for source in items(&config["sources"]).iter().chain([&config["mirror"]]) {
         let Some(name) = source["name"].as_str() else {
@@ -128,12 +129,13 @@ fn holds(consumers: &[Value]) -> Vec<&Value> {
     holds
 }
 
-/// Imports one hold. Returns `false` if the target lacks the mirror or sourcing stream that it feeds.
+/// Imports the position of a hold, which is a consumer that feeds a mirror or sourcing stream. Returns `false` if the target
+/// lacks that stream.
 async fn import_hold(target: &Server, stream: &str, hold: &Value, last_seq: u64) -> Result<bool> {
     let Some(holder) = holder(hold) else {
         return Ok(false);
     };
-    // The copy has no message that the hold still needs.
+    // The consumer has acknowledged past the end of the copy, so no message needs to be retained for it.
     if ack_floor_seq(hold) > last_seq {
         return Ok(true);
     }

@@ -59,7 +59,8 @@ pub(super) async fn examine(task: &Task<'_>, config: &Value, last_seq: u64) -> R
     );
     let has_schedules = config["allow_msg_schedules"] == true;
     let mut has_advisories = captures_audit(config);
-    // An interest stream can grow without keeping a message.
+    // Only schedules and advisories explain a higher last sequence without any new message, as on an interest stream that keeps
+    // none.
     let mut is_explained = has_schedules || has_advisories;
     let mut reader = task.read(task.origin, last_seq, end);
     while let Some(message) = reader.next().await? {

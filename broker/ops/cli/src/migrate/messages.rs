@@ -77,7 +77,7 @@ async fn write(
     Ok(())
 }
 
-/// An item of `STREAM.IMPORT`.
+/// Encodes a message for `STREAM.IMPORT`: a JSON line, then its subject, headers and payload.
 fn encode(message: &Message) -> Result<Vec<u8>> {
     let parts = [
         message.subject.as_bytes(),

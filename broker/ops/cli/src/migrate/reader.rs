@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::api::{self, NO_MESSAGE, Refusal};
 use crate::Server;
 
-/// Bytes of the responses in flight, well below the size at which a server drops a slow client.
+/// Maximum total size of the responses in flight, well below the size at which a server drops a slow client.
 const WINDOW_BYTES: usize = 4 << 20;
 
 #[derive(Deserialize)]

@@ -14,7 +14,7 @@ use super::reader::Message;
 use super::stream::{Snapshot, Task};
 
 const SCHEDULES_PER_REQUEST: usize = 256;
-/// nats-server stores a firing up to 250 ms after its deadline.
+/// Time to wait for a due schedule's message to be stored. nats-server stores it up to 250 ms after the deadline.
 const FIRING_DELAY: Duration = Duration::from_secs(1);
 
 /// Repeating schedules by subject: the schedule's sequence, and the next deadline according to its latest firing.

@@ -23,7 +23,7 @@ use super::stream::{Migration, Snapshot, Task};
 const LAG_UPDATE_DELAY: Duration = Duration::from_secs(4);
 /// A source counts as active if its origin contacted it within this time. Heartbeats arrive every second.
 const MAX_IDLE_NS: u64 = 3_000_000_000;
-/// The lag that nats-server reports omits the refused message and one more.
+/// Messages by which nats-server may understate a source's lag: it omits the message that the destination refused, and one more.
 const UNREPORTED_LAG: u64 = 2;
 /// Maximum assumed clock skew between the origin's nodes.
 const MAX_CLOCK_SKEW_NS: u64 = 1_000_000_000;
@@ -150,7 +150,8 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// Iterates over the upstream messages that match a source's filters and follow its last stored message.
+/// Iterates over the upstream messages that a source may have copied: those that match its filters and follow its last stored
+/// message.
 struct Candidates<'a> {
     reader: Reader<'a>,
     filters: Filters,
@@ -224,7 +225,7 @@ impl Search<'_> {
         Ok(copied.or_else(|| is_header_last.then(|| (self.source.stored.source_seq, last_time.to_owned()))))
     }
 
-    /// Whether the origin may have reused the sequences that the source has copied.
+    /// Whether the upstream stream was created after the source's last stored message, so that it may have reused sequences.
     fn is_recreated(&self) -> bool {
         nanos(text(&self.origin.info["created"])) > self.source.stored.time_ns
     }
@@ -339,7 +340,7 @@ impl Search<'_> {
             ))
     }
 
-    /// The subject after the source's first matching transform, and then the destination's own.
+    /// Returns the subject after applying the source's first matching transform, and then the destination stream's transform.
     fn stored_subject(&self, subject: &str) -> String {
         let apply = |transform: &Value, subject: &str| {
             let transformed = SubjectTransform::new(text(&transform["src"]), text(&transform["dest"]))

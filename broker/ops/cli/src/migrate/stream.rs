@@ -16,7 +16,7 @@ use super::sources::Sources;
 use super::{Nats, compare, consumers, growth, messages};
 use crate::Server;
 
-/// Marks an incomplete copy. Its value is the creation time of the original.
+/// Metadata key that marks an incomplete copy. Its value is the creation time of the original.
 const IMPORTING: &str = "mainstem.importing";
 const ATTEMPTS: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -184,7 +184,7 @@ impl Migration<'_> {
         })
     }
 
-    /// Copies the consumers, compares the messages and, in the last run, completes the copy.
+    /// Copies the consumers, compares the messages and, without `--keep-open`, marks the copy as complete.
     pub(super) async fn finish(&self, task: &Task<'_>, staged: &Staged) -> Result<Summary> {
         let Staged { snapshot, config, .. } = staged;
         let name = task.stream;
@@ -216,7 +216,7 @@ impl Migration<'_> {
         consumers::copy_holds_in_origins(task, config).await?;
         let positions = sources.positions(self, task, snapshot, &mut notes).await?;
         schedules.await_firings(snapshot).await;
-        // Catching up once is enough: the copy's own timers take over from there.
+        // Copy the messages that the origin generated meanwhile. Once is enough: the copy's own timers generate the later ones.
         if let Some(growth) = growth::examine(task, config, last_seq).await? {
             let end = number(&growth.state["last_seq"]);
             messages::transfer(task, last_seq, &growth.state).await?;

@@ -76,7 +76,7 @@ type Request = (Search, oneshot::Sender<io::Result<Vec<AuditRecord>>>);
 pub(crate) struct AuditLog(ArcSwapOption<mpsc::Sender<Request>>);
 
 impl Search {
-    /// Up to `limit` entries of each set of files. The caller sorts them.
+    /// Returns the newest matching entries, up to `limit` from each set of files. The caller sorts them.
     fn newest(&self, files: &[AuditFile]) -> io::Result<Vec<AuditRecord>> {
         let mut found = Vec::new();
         for file in files {

@@ -16,7 +16,8 @@ use tokio::time::Instant;
 use crate::calls::NodeCall;
 use crate::{Kind, Result, Service};
 
-/// How long a node that missed a logout may still accept the session, once it can reach the others.
+/// Age at which a session is reconciled with the other nodes again. It bounds how long a node that missed a logout accepts the
+/// session.
 const RECONCILE_AFTER: Duration = Duration::from_secs(10);
 /// Maximum sessions per user. A further login ends the user's oldest session.
 const MAX_PER_USER: usize = 256;
@@ -49,7 +50,8 @@ impl Default for Logins {
 }
 
 impl Logins {
-    /// Combines another node's copy, if there is one, with this node's.
+    /// Merges another node's copy of a session, if any, into this node's, and returns the result. A session that ended on either
+    /// stays ended.
     fn merge(&self, id: &str, other: Option<Session>) -> Option<Session> {
         let mut sessions = self.sessions.lock();
         if let Some((own, _)) = sessions.get_mut(id) {

@@ -195,7 +195,8 @@ fn audit_entry(
     }
 }
 
-/// Without a `Path`, the browser scopes the cookie to the API's directory, under whatever prefix a proxy has added.
+/// Builds the response that sets the session cookie. It has no `Path`, so the browser scopes it to the API's directory, under
+/// whatever prefix a proxy has added.
 fn set_cookie(request: &PublicRequest, headers: &HeaderMap, token: &str, lifetime_ms: u64) -> Response {
     let is_https = |name: &str| {
         headers

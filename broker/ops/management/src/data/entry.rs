@@ -30,12 +30,13 @@ pub(super) struct Entry {
     pub(super) headers: Vec<(String, Option<Bytes>)>,
     pub(super) properties: BTreeMap<String, String>,
     pub(super) dead_letter: Option<DeadLetter>,
-    /// This field and `header_block` are described at [`Message`](super::model::Message).
+    /// Encoded AMQP properties and, in `header_block`, the stored headers, which let an import reproduce the message exactly.
+    /// See [`Message`](super::model::Message).
     pub(super) amqp_properties: Option<Vec<u8>>,
     pub(super) header_block: Option<Vec<u8>>,
 }
 
-/// A constructor that takes a principal returns `None` for a message that it may not read.
+/// The constructors that take a principal return `None` for a message that the principal may not read.
 impl Entry {
     pub(super) fn from_stream(message: &StoredMessage, principal: &Principal) -> Option<Self> {
         let subject = &message.subject;
@@ -71,7 +72,7 @@ impl Entry {
         Some(entry)
     }
 
-    /// The caller must have checked that `principal` may read the queue.
+    /// Converts a queue's stored message. The caller must have checked that `principal` may read the queue.
     pub(super) fn from_queue(message: &StoredMessage, queue: &str, principal: &Principal) -> Option<Self> {
         if is_from_denied_topic(message, principal) {
             return None;
@@ -164,7 +165,7 @@ impl Entry {
             time_ns: message.timestamp_ns.into(),
             address: text(&message.subject),
             key: decoded.key.as_deref().map(Bytes::copy_from_slice),
-            // A slice would keep its whole log entry in memory.
+            // Copy the payload: a slice would keep its whole Raft log entry in memory.
             value: Some(Bytes::copy_from_slice(&message.payload)),
             headers: decoded
                 .headers

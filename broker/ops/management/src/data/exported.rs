@@ -1,4 +1,4 @@
-//! An exported message, decoded for each kind of destination. Its source can be of another kind.
+//! Converts an exported message for import into a stream, topic, queue or bucket, whichever kind it was exported from.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;

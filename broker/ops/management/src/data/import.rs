@@ -18,7 +18,7 @@ use crate::access::audit::audit_publish;
 use crate::{Kind, Result, Service};
 
 impl Service {
-    /// Returns once the message is stored, except for a retained message of QoS 0.
+    /// Imports one exported message. Returns once it is stored, except for a retained message of QoS 0.
     pub async fn import_message(
         &self,
         actor: &Actor,
@@ -59,7 +59,8 @@ impl Service {
         audit_publish(actor, &action, &target, work).await
     }
 
-    /// Bypasses the exchanges, which would route the message to other queues by its key or its `CC` header.
+    /// Stores a message directly in the queue, bypassing the exchanges, which could route it to other queues by its key or its
+    /// `CC` header.
     async fn import_to_queue(
         &self,
         principal: &Principal,
@@ -156,7 +157,7 @@ impl Service {
         let stream = self.find_stream(principal, stream, (noun, name)).await?;
         let config = self.store()?.streams.config(stream.account(), stream.name());
         let mut filters = config.iter().flat_map(|config| &config.subjects);
-        // Otherwise another stream, or none, would get the message.
+        // The stream must capture the subject, or the message would go to another stream or to none.
         require(
             filters.any(|filter| subject::is_subset(subject.as_bytes(), filter.as_bytes())),
             &format!("{noun} {name:?} does not capture the subject {subject:?}"),

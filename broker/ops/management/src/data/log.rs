@@ -189,9 +189,9 @@ impl Log<'_> {
         Ok(u64::try_from(start).unwrap_or(end).min(end)..end)
     }
 
-    /// Up to `limit` entries, and the position at which to continue.
+    /// Reads up to `limit` entries from position `from`, and returns them with the position at which to continue.
     pub(super) async fn read(&self, from: u64, limit: usize) -> Result<(Vec<Entry>, u64)> {
-        // Reads from memory never wait, and a scan must not hold up other connections.
+        // Yield first: reads from memory never wait, so a long scan would otherwise hold up other connections.
         tokio::task::yield_now().await;
         if let Some(cursor) = self.cursor(from) {
             return self.read_records(cursor, limit).await;
@@ -251,7 +251,7 @@ impl Log<'_> {
         Ok((entries.collect(), next as u64))
     }
 
-    /// Waits until one of the logs may have an entry at its position.
+    /// Waits up to `limit` until one of the logs may have an entry at its position in `positions`.
     pub(super) async fn wait(logs: &[Self], positions: &[u64], limit: Duration) -> Result<()> {
         let cursors: Vec<_> = logs
             .iter()

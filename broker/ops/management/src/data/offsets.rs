@@ -166,7 +166,7 @@ async fn new_position(log: &Log<'_>, reset: &Reset) -> Result<u64> {
     })
 }
 
-/// Commits offsets at the coordinator, for a group without members.
+/// Node call that commits offsets at the group coordinator, for a group without members.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Commit {
     account: String,

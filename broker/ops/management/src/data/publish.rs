@@ -53,7 +53,8 @@ impl Service {
             let mut framed = schema
                 .encode(id, &value)
                 .map_err(|error| Kind::Invalid.with(error))?;
-            // The original text keeps numbers of any precision. It follows the magic byte and the ID.
+            // For a JSON schema, keep the original text after the magic byte and schema ID, so that numbers keep their
+            // precision.
             if schema.format() == mainstem_schema_registry::Format::Json {
                 framed.truncate(1 + size_of_val(&id));
                 framed.extend(bytes);

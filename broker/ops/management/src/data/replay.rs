@@ -92,7 +92,7 @@ impl Service {
             .filter(|(_, outcome)| outcome.is_ok())
             .map(|(letter, _)| letter.seq)
             .collect();
-        // Reading never removes messages from a stream queue.
+        // Remove the originals, unless the source is a stream queue, which keeps messages after they are read.
         if !sequences.is_empty() && !store.queues.is_stream_queue(source) {
             self.call_leader(
                 source,

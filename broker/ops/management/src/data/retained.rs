@@ -1,4 +1,4 @@
-//! One level of the tree of retained topics.
+//! Lists one level of the tree of retained MQTT topics.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::BuildHasher as _;

@@ -35,7 +35,8 @@ fn locate(service: &Service, id: u64) -> Result<(Arc<Streams>, StreamRef)> {
     Ok((streams, stream))
 }
 
-/// Returns the range of readable sequences, which includes every acknowledged one.
+/// Node call that returns a stream's range of readable sequences, which includes every acknowledged one. With `since_ns`, the
+/// range starts at that time.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Bounds {
     pub(super) stream: u64,
@@ -86,7 +87,7 @@ impl NodeCall for Read {
     }
 }
 
-/// Waits until a read would find something.
+/// Node call that waits up to `limit` until `read` would return a message.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Wait {
     pub(super) read: Read,
@@ -105,7 +106,7 @@ impl NodeCall for Wait {
     }
 }
 
-/// Deletes the listed messages, skipping those that no longer exist.
+/// Node call that deletes the listed messages, skipping those that no longer exist.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Remove {
     pub(super) stream: u64,

@@ -8,7 +8,7 @@ use super::entry::Entry;
 use super::log::MAX_READ_ENTRIES;
 use crate::Result;
 
-/// Bounds the work for one log, however many of its entries are hidden.
+/// Maximum reads per log for one page. It bounds the work when permissions hide most entries.
 const MAX_READS: usize = 128;
 
 #[derive(Clone, Copy)]
@@ -18,7 +18,7 @@ pub(super) struct PageLimits {
     pub(super) bytes: usize,
 }
 
-/// The entries at one end of a range of positions.
+/// The entries read from one end of a log's range of positions, and the part of the range that is still unread.
 pub(super) struct Window {
     /// In reading order.
     entries: VecDeque<Entry>,
@@ -79,7 +79,7 @@ pub(super) struct Page {
     /// Whether an entry that was not read could follow the last one.
     has_unread: bool,
     pub(super) bytes: usize,
-    /// For each window, the boundary between the entries that were taken and all others.
+    /// For each window, the log position that separates the entries on this page from the remaining ones.
     pub(super) edges: Vec<u64>,
 }
 

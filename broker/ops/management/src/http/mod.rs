@@ -44,7 +44,7 @@ struct Id {
     id: String,
 }
 
-/// The parameters of a list, with a bounded page size.
+/// Extracts the query parameters of a list request, and rejects a page size above the maximum.
 pub(crate) struct List(pub(crate) ListQuery);
 
 impl<S: Sync> FromRequestParts<S> for List {

@@ -162,7 +162,7 @@ impl admin_endpoint::AdminHandler for AmqpHandler {
         "VHOST.ADD",
     ];
     const IS_BROADCAST: bool = false;
-    /// Generous, because an unreachable node delays changes to exchanges.
+    /// Long, because an unreachable node delays changes to exchanges.
     const TIMEOUT: Duration = Duration::from_secs(30);
 
     /// Lists need no permission because they show no messages, and a broker with users ignores `VHOST.ADD`. A malformed request
@@ -218,7 +218,7 @@ async fn respond(
     let actor = actor(service, request, account.ok_or_else(ambiguous)?)?;
     match request.verb {
         "EXCHANGE.LIST" => {
-            // An export must fail rather than be stale.
+            // Read the confirmed topology first, so that an export fails rather than lists a stale copy.
             service.topology(&actor).await?;
             let page = service.exchanges(&actor, &ListQuery::all()).await?;
             Ok(json!({ "exchanges": page.items }))

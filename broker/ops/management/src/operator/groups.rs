@@ -30,7 +30,7 @@ impl admin_endpoint::AdminHandler for GroupsHandler {
     const IS_BROADCAST: bool = true;
     const TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// The response covers the offsets of all topics.
+    /// Refuses a user with deny rules on topics, because the response covers the offsets of all topics.
     fn permits(principal: &Principal, _verb: &str, _body: &[u8]) -> bool {
         !principal.denies_any(b">", WildcardScope::Topics)
     }

@@ -1,4 +1,4 @@
-//! `$JS.API.AMQP.QUEUE.LIST`. Its counts are confirmed by a quorum, as in `queue.declare`.
+//! Serves `$JS.API.AMQP.QUEUE.LIST`. The message counts are confirmed by a quorum, as in AMQP's `queue.declare`.
 
 use futures_util::future::join_all;
 use mainstem_core::account::Account;

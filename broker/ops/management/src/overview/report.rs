@@ -126,7 +126,8 @@ async fn traffic(service: &Service, account: Option<AccountId>) -> BTreeMap<Prot
         sum.bytes_in += traffic.in_bytes;
         sum.bytes_out += traffic.out_bytes;
     }
-    // The REST proxy and fixtures produce without a Kafka connection. A captured message counts for its own protocol.
+    // Count Kafka input from the topics' counters, because the REST proxy and fixtures produce without a Kafka connection.
+    // Exclude messages routed in from other protocols, which count them.
     let kafka = all.entry(Protocol::Kafka).or_default();
     kafka.messages_in = 0;
     for known in service

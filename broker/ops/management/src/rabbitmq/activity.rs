@@ -15,7 +15,8 @@ use super::request::{Request, Vhost};
 use crate::calls::NodeCall;
 use crate::{Result, Service};
 
-/// Limit on head messages read per request, because each is a storage read. `HEADS_TIME_BUDGET` limits the time.
+/// Maximum number of queues whose first message is read per request, because each is a storage read. `HEADS_TIME_BUDGET` limits
+/// the time.
 const MAX_HEADS: usize = 1000;
 const HEADS_TIME_BUDGET: Duration = Duration::from_millis(500);
 
@@ -28,7 +29,8 @@ pub(crate) struct Activity {
 }
 
 impl Activity {
-    /// Sums the nodes' counters, and reads the first message of those `queues` that the actor may read in full.
+    /// Sums the nodes' counters, and fetches the first message's timestamp for each of `queues` that the actor may read without
+    /// restriction.
     pub(super) async fn gather(request: &Request, vhost: &Vhost, mut queues: Vec<String>) -> Result<Self> {
         let (store, principal, mut sum) =
             (request.service.store()?, vhost.actor.principal(), Self::default());

@@ -12,7 +12,7 @@ use super::{Reply, no_content};
 use crate::model::{Binding, BindingFilter, DestinationType, ListQuery};
 use crate::{Error, Result};
 
-/// Form encoding, in which `~` is escaped too.
+/// Form-encodes `text`, also escaping `~`, which is the separator in a `properties_key`.
 fn escape(text: &str) -> String {
     let escape = |byte: u8| match byte {
         b' ' => "+".to_owned(),
@@ -88,7 +88,7 @@ pub(super) async fn list(request: Request) -> Reply {
         // Each queue is bound to the default exchange by its name.
         if request.path("exchange").is_empty() && request.optional("destination").is_none() {
             let names: Vec<String> = match request.optional("queue") {
-                // As in RabbitMQ, whether or not the queue exists.
+                // As in RabbitMQ, list this binding whether or not the queue exists.
                 Some(name) => vec![name.to_owned()],
                 None => {
                     let queues = request.service.queues(&vhost.actor, &ListQuery::all()).await?;

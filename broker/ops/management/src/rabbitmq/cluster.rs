@@ -12,7 +12,7 @@ use super::{Reply, VERSION, connections, merged, put_response};
 use crate::model::{Alarm, ListQuery, Node, Overview, QueueCounts, Severity};
 use crate::{Error, Kind, Result};
 
-/// Above this many queues in a virtual host, the overview does not read each one.
+/// Above this many queues in a virtual host, the overview uses the total message count instead of summing each queue's counts.
 const MAX_SUMMED_QUEUES: u64 = 10_000;
 
 pub(super) fn versions() -> Value {
@@ -121,7 +121,8 @@ pub(super) async fn nodes(request: Request) -> Reply {
     })
 }
 
-/// Fails on alarms that block publishers. A node that is down while the others keep a quorum does not fail the check.
+/// Serves a health check, which fails on alarms that block publishers. A node that is down while the others keep a quorum does
+/// not fail it.
 pub(super) async fn health(request: Request) -> Reply {
     let check = request.optional("check").unwrap_or("local-alarms");
     if !["alarms", "local-alarms", "virtual-hosts"].contains(&check) {

@@ -23,7 +23,7 @@ pub(super) fn render(vhost: &Vhost, exchange: &Exchange) -> Value {
     merged(json!(exchange), json!({ "vhost": vhost.name }))
 }
 
-/// As in RabbitMQ, an unused exchange has no `message_stats`.
+/// Renders an exchange with its `message_stats`. As in RabbitMQ, an unused exchange has none.
 fn with_stats(request: &Request, vhost: &Vhost, exchange: &Exchange, activity: &Activity) -> Value {
     let (mut item, account) = (render(vhost, exchange), &vhost.actor.account().name);
     if let Some(&(published, routed)) = activity.exchanges.get(&exchange.name) {

@@ -16,7 +16,7 @@ use super::{Reply, merged, no_content, put_response};
 use crate::model::{ListQuery, NewQueue, Queue, QueueCounts};
 use crate::{Kind, Result};
 
-/// Longest list that is read a second time to obtain its first rates.
+/// Maximum number of queues in a list that is read a second time to obtain its first rates.
 const MAX_RESAMPLED: usize = 500;
 
 pub(super) struct Row<'a> {
@@ -43,8 +43,8 @@ impl<'a> Row<'a> {
     }
 }
 
-/// If some rows have no rates yet, waits until a second read will have them, and returns `true`. A rate of zero would make an
-/// autoscaler scale down.
+/// If some rows have no rates yet, sleeps until a second sample will yield them, and returns `true` to make the caller read
+/// again. Reporting a rate of zero would make an autoscaler scale down.
 async fn await_rates(request: &Request, rows: &[Row<'_>]) -> bool {
     let lacks_rates = |row: &Row<'_>| {
         row.rates.is_none()

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 /// Minimum time between two samples for a rate. A request that took the first sample waits this long for a second.
 pub(super) const MIN_SPAN: Duration = Duration::from_millis(500);
-/// Frequent requests get the average over one to two such intervals.
+/// Minimum time between two stored samples. With frequent requests, a rate is the average over one to two such intervals.
 const INTERVAL: Duration = Duration::from_secs(5);
 const MAX_AGE: Duration = Duration::from_secs(120);
 const MAX_SERIES: usize = 200_000;

@@ -14,7 +14,7 @@ fn render(name: &str, role: Option<Role>) -> Value {
         Role::Operator => "management",
         Role::Administrator => "administrator",
     });
-    // Typed clients require the hash.
+    // Typed RabbitMQ clients require `password_hash`, so send an empty one.
     json!({ "name": name, "tags": tag.as_slice(), "password_hash": "" })
 }
 
@@ -67,7 +67,8 @@ pub(super) async fn list(request: Request) -> Reply {
     request.one_or_all("user", request.optional("user"), items)
 }
 
-/// Subject rules have no equivalent among RabbitMQ's patterns, so they are shown as text.
+/// Formats subject rules for a RabbitMQ permission field: `.*` for all, `^$` for none, and otherwise plain text, because they
+/// have no equivalent regex.
 fn describe(rules: &SubjectPermission) -> String {
     match (
         rules.allow.as_ref().map(|allow| allow.join(", ")),

@@ -439,8 +439,8 @@ fn bind(listen: &str) -> Result<Listener, StartError> {
     })
 }
 
-/// Returns the advertised address, or else the bound one. For a wildcard listener, returns the host name and `true`, which marks
-/// it as a guess: peers then use the address at which they reached this node. The returned address stays the same regardless.
+/// Returns the advertised address, or else the bound one, and whether it is only a guess. For a wildcard listener the guess is
+/// the host name, and peers then use the address at which they reached this node instead.
 fn own_address(options: &ClusterOptions, bound: SocketAddr) -> (String, bool) {
     if let Some(advertise) = &options.advertise {
         return (advertise.clone(), false);

@@ -176,8 +176,8 @@ pub(in crate::start) fn rename(dir: &Path, node_id: u64, cluster: &str) -> io::R
     write_atomically(&dir.join(FILE), &encode(node_id, cluster))
 }
 
-/// Returns the number of this start, from the file `starts`: `[count u64][CRC32C u32]`, little-endian. An unreadable file counts
-/// as 0, and the cluster then notices that it has seen a later start.
+/// Returns the number of this start: one more than the count in the file `starts` (`[count u64][CRC32C u32]`, little-endian). An
+/// unreadable file counts as 0; the cluster then notices that it has already seen a higher number from this node.
 fn next_start(dir: &Path) -> u64 {
     let before = fs::read(dir.join(STARTS_FILE))
         .ok()

@@ -40,6 +40,8 @@ pub(in crate::start) async fn save_on_change(
     }
 }
 
+/// Saves the peers' addresses, or removes the file if there are none.
+///
 /// # Errors
 /// The file cannot be written or removed.
 pub(in crate::start) fn write(dir: &Path, peers: &BTreeMap<NodeId, String>) -> io::Result<()> {

@@ -107,7 +107,7 @@ impl Ports {
     }
 }
 
-/// The HTTP listeners, Kafka's external listener and all plaintext ports.
+/// Returns the ports file's further entries: the HTTP listeners, Kafka's external listener and all plaintext ports.
 fn other_ports(options: &Options, listening: &Listening) -> BTreeMap<String, Vec<String>> {
     let mut ports = BTreeMap::new();
     let mut plaintext = vec![

@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn client_limit_excludes_reserved_descriptors() {
         assert_eq!(clients(1 << 20, true, 65_536), 65_536);
-        // Minus 1,575 for the store, 256 reserved, and one in 16 of the rest.
+        // The limit minus 1,575 descriptors for the store, 256 reserved ones, and one in 16 of the rest.
         assert_eq!(clients(65_536, true, 65_536), 59_724);
         assert_eq!(clients(65_536, false, 65_536), 61_200);
         // 0 means no limit.

@@ -158,10 +158,12 @@ impl Catalog {
     pub(crate) fn apply(&mut self, seq: u64, bytes: &[u8], changes: &mut Vec<Change>) -> Vec<RowRef> {
         self.last_seq = seq;
         match Row::decode(bytes) {
-            // Only an external writer could store a reserved name.
+            // The broker never writes a reserved name, so a client must have published this row directly to the stream. Discard
+            // it.
             Some(Row::Exchange(name, _)) if is_reserved(name) => vec![RowRef::of_exchange(seq)],
             Some(Row::Exchange(name, exchange)) => {
-                // The exchange already exists only if an external writer stored this row.
+                // The exchange already exists only if a client published this row directly to the stream. The new row replaces
+                // it.
                 let before = self.exchange(name).map(|entry| entry.number);
                 let obsolete = before.map(|number| self.remove_exchange(number, changes));
                 changes.push(self.add_exchange(number_of(seq), name, exchange));
@@ -217,7 +219,7 @@ impl Catalog {
         }
     }
 
-    /// Returns `None` if the source or destination exchange was deleted.
+    /// Adds a binding. Returns `None` if its source or destination exchange was deleted.
     fn add_binding(
         &mut self,
         row_ref: RowRef,
@@ -227,7 +229,7 @@ impl Catalog {
     ) -> Option<()> {
         let (id, target) = (row::binding_id(row), binding.to.target());
         if let Some(seq) = self.seqs.get(&id) {
-            // The row is rewritten when its owners change.
+            // The binding already exists, because its row is rewritten when its owners change. Remove the old one first.
             let before = RowRef { seq: *seq, ..row_ref };
             let unbound = self.remove_binding(before, changes);
             changes.extend(unbound);

@@ -10,11 +10,12 @@ use crate::owners::{Authorizer, Link, Owners};
 use crate::row::{self, BindingTarget, Row, RowRef};
 use crate::view::Change;
 
-/// Links that are checked without yielding.
+/// Maximum links (bindings and alternate exchanges) whose permissions are checked without yielding.
 const PAGE_LINKS: usize = 1_024;
 
 impl Catalog {
-    /// Records the owners of the row that was just applied. Returns the link that must be checked.
+    /// Records the owners of the row that was just applied. Returns the row of the binding or alternate exchange whose
+    /// permissions must now be checked.
     pub(crate) fn set_owners(&mut self, seq: u64, row: &[u8], owners: Option<Owners>) -> Option<RowRef> {
         let row_ref = match Row::decode(row)? {
             Row::Exchange(..) => RowRef::of_exchange(seq),
@@ -33,12 +34,12 @@ impl Catalog {
         Some(row_ref)
     }
 
-    /// As [`Owners::joined_by`].
+    /// Returns the row's owners after `user` has repeated the declaration; `None` if they stay the same.
     pub(crate) fn joined_by(&self, row_ref: RowRef, user: Option<&str>) -> Option<Owners> {
         self.owners.get(&row_ref)?.joined_by(user)
     }
 
-    /// The next page of links that have owners.
+    /// Returns the next page of bindings and alternate exchanges that have owners.
     pub(crate) fn owned(&self, after: Bound<RowRef>) -> Vec<RowRef> {
         self.owners
             .range((after, Bound::Unbounded))
@@ -51,7 +52,8 @@ impl Catalog {
         self.suspended.len()
     }
 
-    /// Suspends or resumes a link, if its state is out of date.
+    /// Suspends or resumes a binding or alternate exchange according to its owners' permissions. Returns the change to the view,
+    /// if any.
     pub(crate) fn authorize(
         &mut self,
         row_ref: RowRef,

@@ -150,7 +150,7 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// The row for an action, or `None` for a no-op. `is_late`: the catalog has not seen the latest row.
+/// Returns the row that an action writes, or `None` for a no-op. `is_late`: the catalog has not seen the latest row.
 fn decide(catalog: &Catalog, action: &Action, is_late: bool) -> Option<Vec<u8>> {
     let remove = |row_refs: Vec<RowRef>| {
         let all = catalog.with_auto_deletes(row_refs.clone());
@@ -220,7 +220,7 @@ proptest! {
             {
                 stream.write(&Row::decode(&row).unwrap());
             }
-            // At most one row is written without knowledge of its predecessor.
+            // Catch up after a stale write, so that at most one row is written without knowledge of its predecessor.
             if *is_followed || is_late {
                 followers.iter_mut().for_each(|follower| follower.follow(&stream));
                 let knows = followers[0].observable_state();

@@ -146,6 +146,6 @@ pub(crate) fn condition(name: &[u8], value: Value<'_>) -> Condition {
 
 fn float(bytes: &mut Vec<u8>, number: f64) {
     bytes.push(b'd');
-    // 0 and -0 are equal.
+    // Adding 0.0 turns -0 into 0, so that both encode alike.
     bytes.extend_from_slice(&(number + 0.0).to_be_bytes());
 }

@@ -56,7 +56,7 @@ impl Kind {
             "fanout" => Ok(Self::Fanout),
             "topic" => Ok(Self::Topic),
             "headers" => Ok(Self::Headers),
-            // The publisher implements the delay.
+            // A delayed exchange routes as its underlying type; the publisher implements the delay.
             DELAYED => match arguments
                 .get("x-delayed-type")
                 .and_then(|kind| Some(kind.text()?.to_owned()))

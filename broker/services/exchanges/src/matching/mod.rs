@@ -237,7 +237,8 @@ impl Bindings {
     }
 }
 
-/// Removes duplicates as it goes, so that `found` does not grow with the number of keys times the number of targets.
+/// Calls `find` for each routing key. Removes duplicate targets as it goes, so that `found` does not grow with the number of
+/// keys times the number of targets.
 fn find_by_keys(keys: &[&[u8]], found: &mut Vec<Target>, find: impl Fn(&[u8], &mut Vec<Target>)) {
     let mut distinct = 0;
     for key in keys {

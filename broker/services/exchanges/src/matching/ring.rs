@@ -17,12 +17,12 @@ pub const MAX_WEIGHT: u64 = 1000;
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
     points: BTreeSet<(u64, Target)>,
-    /// If a target has several bindings, the highest weight applies.
+    /// The weights of each target's bindings. If a target has several, the highest applies.
     weights: HashMap<Target, Vec<u64>>,
 }
 
 impl Ring {
-    /// `key` is the weight in decimal digits.
+    /// Adds a binding, whose `key` is its weight in decimal digits.
     pub(crate) fn add(&mut self, key: &[u8], target: Target) -> Result<(), BindingError> {
         let weight = weight(key)?;
         self.weights.entry(target).or_default().push(weight);

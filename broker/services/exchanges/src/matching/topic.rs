@@ -18,7 +18,7 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), BindingError> {
 
 #[derive(Debug, Default)]
 pub(crate) struct Topic {
-    /// Most keys have no wildcards.
+    /// Bindings without wildcards, which are the majority and need only one lookup.
     exact: Direct,
     patterns: Patterns,
 }

@@ -61,7 +61,7 @@ pub fn encode(route: ExchangeRoute<'_>, raw: &[u8]) -> Vec<u8> {
     writer.finish()
 }
 
-/// Builds a block with all properties that other protocols can read.
+/// Builds a header block with one line for each property and table entry that other protocols can read.
 fn to_lines(mut properties: Properties<'_>) -> Vec<u8> {
     let mut writer = Writer::default();
     for (name, value) in strings(&mut properties) {
@@ -114,7 +114,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Decodes the block of a message in `queue`.
+    /// Decodes the header block of a message stored in `queue`.
     pub fn read(block: &[u8], queue: &str) -> Self {
         let (exchange, routing_key) = routing::route(block).unwrap_or_else(|| (String::new(), queue.into()));
         Self {
@@ -140,7 +140,8 @@ fn without_route(block: &[u8]) -> Vec<Header<'_>> {
     headers
 }
 
-/// The publisher's own encoding, if the block has it, with the changes that the broker has made since.
+/// Decodes the publisher's original properties from the `AMQP-Properties` header, if present, and applies the broker's later
+/// changes to the headers and the expiration.
 fn from_original(block: &[u8]) -> Option<Vec<u8>> {
     let raw = STANDARD_NO_PAD
         .decode(block::trusted(block, AMQP_PROPERTIES)?.value)
@@ -198,7 +199,7 @@ fn short<'a>(header: &'a Header<'_>) -> Option<ShortBytes<'a>> {
     (header.value.len() <= MAX_SHORT_STRING_BYTES).then_some(ShortBytes(&header.value))
 }
 
-/// Fills the property of the header's name. False if the header belongs in the table instead.
+/// Sets the AMQP property that has the header's name. Returns false if the header belongs in the `headers` table instead.
 fn set_property<'a>(properties: &mut Properties<'a>, header: &'a Header<'_>) -> bool {
     fn fill<T>(field: &mut Option<T>, value: Option<T>) -> bool {
         field.is_none() && value.map(|value| *field = Some(value)).is_some()
@@ -217,7 +218,7 @@ fn set_property<'a>(properties: &mut Properties<'a>, header: &'a Header<'_>) -> 
     }
 }
 
-/// As [`with_fields`], restoring the types of the broker's own headers.
+/// Encodes the properties with `headers` added to their table, restoring the AMQP types of the broker's own headers.
 fn with_headers(properties: Properties<'_>, headers: &[Header<'_>]) -> Vec<u8> {
     let mut buffer = Vec::new();
     let history = headers.iter().find(|header| header.is_trusted(DEATHS));

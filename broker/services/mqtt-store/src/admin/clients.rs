@@ -28,7 +28,7 @@ pub struct ClientQuery {
     /// Page size. 0 selects the default.
     pub limit: usize,
     pub after: Cursor,
-    /// Includes stored sessions only if this node leads their stream.
+    /// Whether to list stored sessions only if this node leads their stream.
     pub leader_only: bool,
 }
 

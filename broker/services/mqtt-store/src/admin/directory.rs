@@ -1,4 +1,5 @@
-//! Looks up this node's share of an account's sessions by name. A name is the client ID, or its digest if the ID is long.
+//! Looks up the sessions of an account that this node is responsible for, by name. A name is the client ID, or its digest if the
+//! ID is long.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ pub fn is_digest(name: &str) -> bool {
         .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
 }
 
-/// The session subject for a name or a client ID. An ID that only looks like a digest takes precedence.
+/// Returns the session subject for a name or a client ID. If `name` looks like a digest, a stored session with exactly that
+/// client ID takes precedence.
 pub(super) async fn subject_of(store: &Store, account: &str, name: &str) -> Result<String, Error> {
     let literal = String::from_utf8_lossy(&session_subject(name)).into_owned();
     match is_digest(name) && store.table(account, &SESSIONS).get(&literal).await?.is_none() {

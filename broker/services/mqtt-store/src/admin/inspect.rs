@@ -15,7 +15,7 @@ use crate::record::Record;
 use crate::store::{MESSAGES, RETAINED, session_client_id};
 
 pub const RETAINED_STREAM: &str = RETAINED.name;
-/// Its consumers are the shared subscriptions, and their descriptions are the filters.
+/// Name of the MQTT message stream. Each of its consumers is a shared subscription, with the topic filter as its description.
 pub const MESSAGE_STREAM: &str = MESSAGES.name;
 pub const MESSAGE_PREFIX: &str = MESSAGES.prefix;
 
@@ -52,7 +52,7 @@ pub struct StoredSubscriber {
     pub backlog: Option<u64>,
 }
 
-/// Examines up to `limit` sessions, and counts backlogs until a deadline.
+/// Finds up to `limit` stored sessions that subscribe to `subject`, and counts their backlogs until `count_until`.
 ///
 /// # Errors
 /// The sessions cannot be read.

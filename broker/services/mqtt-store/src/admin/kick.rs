@@ -62,7 +62,7 @@ pub async fn delete_session(
         if record.will.is_some() {
             let account_streams = store.account_streams(account).await?;
             let store = Arc::clone(store);
-            // Retries for a full destination outlast the request.
+            // Publishes the will in a separate task, because retries against a full destination can outlast this request.
             let will_task = store.runtime.clone().spawn(async move {
                 store
                     .publish_stored_will(&account_streams, &stored, &record)

@@ -1,6 +1,7 @@
-//! Listings and changes of sessions and retained messages for operators.
+//! Operator requests that list or change MQTT sessions and retained messages.
 //!
-//! Each function covers what this node answers for. The administration service combines the nodes.
+//! Each function covers only the state that this node is responsible for. The administration service merges the results of all
+//! nodes.
 
 pub mod client_info;
 pub mod clients;
@@ -24,7 +25,7 @@ type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// This node's MQTT frontend, as operators see it. A name is a client ID, or the digest of a long one.
 pub trait Frontend: Send + Sync {
-    /// `None` while streams are disabled.
+    /// Returns the MQTT store; `None` while streams are disabled.
     fn store(&self) -> Option<Arc<Store>>;
 
     /// Up to `limit` connected clients, starting at the connection `from`, and the cursor of the next one.
@@ -66,7 +67,8 @@ pub struct TraceRequest {
     /// Restricts the trace to one account.
     pub account: Option<AccountId>,
     pub with_payload: bool,
-    /// A reload ends the trace. The next periodic request restarts it, if that is still permitted.
+    /// Signals configuration reloads. A reload ends the trace; the requester's next periodic renewal restarts it, if still
+    /// permitted.
     pub reloads: watch::Receiver<()>,
     /// The requester's account, and the subject that it listens on.
     pub to: (Arc<Account>, Box<[u8]>),

@@ -47,7 +47,8 @@ impl StreamScan<'_> {
     ) -> Result<Option<ScanPosition>, Error> {
         let all = self.store.node.accounts.all();
         let mut scanned = 0;
-        // A filtered read counts all matches first. Nearly every row is a session, so those are filtered here instead.
+        // A filtered read first counts all matches, which is slow. Nearly every row of the session stream matches `*`, so read
+        // all rows and filter them here.
         let reads_all = self.stream.name == SESSIONS.name && self.filters == ["*"];
         let filters = Filters::new(self.subjects().iter().map(|subject| subject.as_bytes()));
         for account in all.iter() {

@@ -21,13 +21,15 @@ use crate::store::{SESSIONS, Store};
 /// Subject prefix of announcements, which have one more token than a session's subject.
 const PREFIX: &[u8] = b"$MQTT.sess.level.";
 const ANY_SUBJECT: &[u8] = b"$MQTT.sess.levels.any";
-/// How long subscribers rely on an announcement. Far less than [`ANNOUNCED_FOR`], so that their sessions are stored in time.
+/// How long this node reuses an announcement for new subscriptions. Far less than [`ANNOUNCEMENT_TTL`], so that their sessions
+/// are stored before it expires.
 const RELIED_ON_FOR: Duration = Duration::from_secs(120);
 /// A starting node treats an older row as expired. The margin covers any clock skew.
 const MAX_ROW_AGE_MS: u64 = 24 * 3_600_000;
-/// A SUBSCRIBE with more filters announces all levels.
+/// A SUBSCRIBE with more filters than this announces the catch-all levels instead of each filter's first level.
 const MAX_FILTERS: usize = 256;
-/// While a node is unreachable, each new level would wait for its lease. Beyond this many, all are announced at once.
+/// While a node is unreachable, announcing each new topic level would wait for that node's lease. Beyond this many
+/// announcements, the catch-all level is announced instead.
 const MAX_SLOW_LEVELS: usize = 32;
 const MAX_ATTEMPTS: usize = 3;
 

@@ -52,7 +52,8 @@ fn keys(subject: &[u8]) -> [&[u8]; 2] {
 impl Levels {
     pub(super) const ALL: [&'static [u8]; 2] = [ANY, ANY_SYSTEM];
 
-    /// The key under which a filter is routed.
+    /// Returns the key under which a filter is routed: its first level, or a catch-all if that is a wildcard or exceeds the
+    /// limits.
     pub(super) fn key<'a>(&self, filter: &'a [u8]) -> &'a [u8] {
         let [level, any] = keys(filter);
         let fits = (1..=MAX_LEVEL_BYTES).contains(&level.len())

@@ -32,7 +32,7 @@ pub(crate) struct SessionRoutes {
     pub(crate) router: Arc<Router>,
     store: watch::Sender<Weak<Store>>,
     accounts: Mutex<HashMap<Box<str>, Arc<SessionRoute>>>,
-    /// One task per session stream, which ends when it is dropped.
+    /// The task that follows each session stream. Dropping its `JoinSet` aborts it.
     followers: Mutex<HashMap<StreamId, JoinSet<()>>>,
 }
 

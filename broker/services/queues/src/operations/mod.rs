@@ -46,7 +46,7 @@ impl QueueRequester {
         &self.principal.account().name
     }
 
-    /// Applies a rule early: as in RabbitMQ, a missing permission is reported before a missing queue.
+    /// Runs a permission check before the operation: as in RabbitMQ, a missing permission is reported before a missing queue.
     pub fn check(&self, rule: impl FnOnce(&Principal) -> Result<(), Denied>) -> Result<(), OperationError> {
         rule(&self.principal).map_err(|denied| OperationError::denied(&denied, &self.vhost, &self.principal))
     }

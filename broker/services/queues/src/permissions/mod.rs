@@ -184,7 +184,7 @@ pub fn declare_queue(principal: &Principal, declaration: &QueueDeclaration) -> D
     })
 }
 
-/// Any user who could create a subscription's own queue may also delete it.
+/// Checks permission to delete a queue. Any user who could create a subscription's own queue may also delete it.
 pub fn delete_queue(principal: &Principal, declaration: &QueueDeclaration) -> Decision {
     match declaration.is_implicit || !declaration.topics.is_empty() {
         true => consume(principal, declaration, &[]).and_then(|()| declare_queue(principal, declaration)),
@@ -212,7 +212,8 @@ pub(crate) fn denies_key(principal: &Principal, exchange: &str, key: &str) -> bo
     }
 }
 
-/// A policy can match any queue, and can uncover or complete a dead-letter setting that leads anywhere.
+/// Checks permission to change policies. Full access is required, because a policy can match any queue and can redirect its dead
+/// letters to any destination.
 pub fn change_policies(principal: &Principal) -> Decision {
     require(
         principal.has_full_access(),
@@ -244,7 +245,8 @@ pub fn bind(principal: &Principal, link: Link<'_>) -> Decision {
     bind_to(principal, link.destination)
 }
 
-/// Unlike [`bind`], this allows a key that overlaps a deny rule, so that its owner can remove a suspended binding.
+/// Checks permission to remove a binding. Unlike [`bind`], this allows a key that overlaps a deny rule, so that its owner can
+/// remove a suspended binding.
 pub fn unbind(principal: &Principal, link: Link<'_>) -> Decision {
     let (topics::EXCHANGE, Some(key)) = (link.source, link.key) else {
         return bind(principal, link);

@@ -3,7 +3,7 @@ use mainstem_core::config::{Permissions, SubjectPermission};
 
 use super::*;
 
-/// Rules are separated by spaces; `-` starts a deny rule.
+/// Builds a principal from its publish, subscribe and configure rules. Rules are separated by spaces; `-` starts a deny rule.
 fn user(publish: &str, subscribe: &str, configure: &str) -> Principal {
     let side = |rules: &str| SubjectPermission {
         allow: Some(

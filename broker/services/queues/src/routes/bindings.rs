@@ -18,7 +18,7 @@ use super::presence;
 use crate::queues::Queues;
 use crate::{names, subject_by_priority, topics};
 
-/// Owned by the account's routing table.
+/// One account's `amq.topic` bindings. The account's routing table holds the strong reference.
 #[derive(Default)]
 pub(super) struct Bindings {
     account: Box<str>,

@@ -19,7 +19,7 @@ pub use self::presence::Presence;
 use crate::queues::Queues;
 use crate::{names, topics};
 
-/// The limit of a routing key. `CC` and `BCC` can hold longer strings.
+/// Maximum length of a routing key. The `CC` and `BCC` headers can hold longer strings.
 const MAX_KEY_BYTES: usize = 255;
 
 pub(crate) struct QueueRoutes {

@@ -9,8 +9,8 @@ use mainstem_streams::StreamRef;
 
 use crate::queues::Queues;
 
-/// Advertises a queue's local consumers to the cluster, as interest in a subject that is never published to. They share one
-/// instance.
+/// Advertises to the cluster that a queue has consumers on this node, as interest in a subject that is never published to. All
+/// local consumers of the queue share one instance.
 pub struct Presence {
     account: Arc<Account>,
     tap: Option<TapId>,

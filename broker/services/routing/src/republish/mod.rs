@@ -41,7 +41,8 @@ impl Republisher {
         })
     }
 
-    /// See [`StreamEvents::stream_changed`](mainstem_streams::StreamEvents::stream_changed).
+    /// Starts or stops tracking a stream after it was created, changed or deleted (`config` is `None`), and authorizes its
+    /// subject transform.
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         let mut configs = self.configs();
         if let Some(config) =
@@ -128,7 +129,7 @@ impl Republisher {
         }
     }
 
-    /// `None` if the stream has no owner, or if that user was removed.
+    /// Returns the principal of the stream's owner; `None` if the stream has no owner, or if that user was removed.
     fn owner(&self, stream: &StreamRef, config: &StreamConfig) -> Option<Principal> {
         self.access.owner(
             config.owner()?,

@@ -28,8 +28,8 @@ const STALLED_TIMEOUT: Duration = Duration::from_millis(20);
 /// A message that one stream has republished this many times is considered to be in a cycle through other streams.
 const MAX_ROUNDS: usize = 8;
 
-/// The key of the mark in which a stream keeps [`Progress::live`] during a stall, so that a new leader does not publish the
-/// whole outbox again. No stream has an ID this high.
+/// Pseudo source ID under which a stream stores [`Progress::live`] during a stall, so that a new leader does not publish the
+/// whole outbox to live subscribers again. No stream has an ID this high.
 const LIVE_MARK: StreamId = StreamId(1 << 63);
 
 #[derive(Clone, Copy, Default)]
@@ -118,14 +118,16 @@ impl Pump {
         }
     }
 
-    /// The first pass.
+    /// The first pass: submits each outbox batch to the durable destinations once, then publishes it to live subscribers. Runs
+    /// until an error.
     async fn offer(&self, retry: &mut Retry) -> Result<Infallible, Error> {
         let mut forwarder = self.forwarder().await?;
         let saved = self
             .streams
             .source_position(&self.stream, Some(LIVE_MARK))
             .await?;
-        // A new forwarder must link every copy that a destination may lack.
+        // Start before the first unconfirmed message, so that the new forwarder links every copy that a destination may lack to
+        // its predecessor.
         let mut after = self.progress().completed();
         loop {
             let batch = self.read(after, retry).await?;
@@ -170,7 +172,8 @@ impl Pump {
         }
     }
 
-    /// The second pass. It returns when it has caught up with the first.
+    /// The second pass: resubmits the batches that a durable destination has not confirmed. Returns when it has caught up with
+    /// the first pass.
     async fn resend(&self, retry: &mut Retry) -> Result<(), Error> {
         let mut forwarder = self.forwarder().await?;
         // A destination reports a full outbox as `TooManyRequests`.
@@ -248,7 +251,7 @@ impl Pump {
         }
     }
 
-    /// Replicates the progress since `recorded`.
+    /// Trims the outbox and stores the live position, as far as either has advanced since `recorded`.
     async fn record(&self, recorded: &mut Progress) -> Result<(), Error> {
         let progress = self.progress();
         if progress.completed() > recorded.completed() {

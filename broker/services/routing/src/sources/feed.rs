@@ -283,7 +283,8 @@ impl Feed {
         Ok(None)
     }
 
-    /// Whether the origin reuses sequences that the mirror has passed. A cumulative acknowledgement would delete them uncopied.
+    /// Whether a recreated origin has uncopied messages at sequences that the mirror has already passed. A cumulative
+    /// acknowledgement would delete them.
     async fn would_skip(&self, streams: &Streams, previous: SourceSeq, floor: u64) -> Result<bool, Error> {
         let (account, name) = (self.origin.account(), self.origin.name());
         let newer = streams
@@ -308,7 +309,7 @@ impl Feed {
         Ok(start_seq.max(streams.bounds(account, name)?.start_seq).max(1))
     }
 
-    /// Stops at the first message that must not be copied.
+    /// Adds copies of `messages` to `batch`. Stops with an error at the first message that must not be copied.
     fn encode(
         &self,
         session: &mut Session,
@@ -354,7 +355,7 @@ impl Feed {
                 payload: &message.payload,
                 ..Native::default()
             };
-            // Skipping it would remove the only copy.
+            // Stall instead of skipping an oversized message: the origin would then delete the only copy.
             if self.consumes_origin() && !self.fits(&native) {
                 return Err(Fault::TooLarge(seq));
             }

@@ -98,7 +98,8 @@ impl Sources {
         self.feeds.send_replace(Feeds::default());
     }
 
-    /// See [`StreamEvents::stream_changed`](mainstem_streams::StreamEvents::stream_changed).
+    /// Updates the set of mirroring and sourcing streams after a stream was created, changed or deleted (`config` is `None`),
+    /// and wakes the supervisor.
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         let mut destinations = self.destinations.lock();
         let before = match config.filter(|config| config.origins().next().is_some()) {
@@ -108,7 +109,8 @@ impl Sources {
         if before.is_some() || !destinations.is_empty() {
             self.changed.notify_one();
         }
-        // A restored stream may contain holding consumers. Queues have none.
+        // A restored stream may contain holding consumers, which keep its messages until a mirror or source has copied them.
+        // Queues have none.
         let may_have_holds = config
             .is_some_and(|config| config.retention != Retention::Limits && !config.name.starts_with('$'));
         if before.is_some() || may_have_holds {
@@ -171,7 +173,7 @@ impl Sources {
         copies
     }
 
-    /// Messages that could never be stored in their destination, since the start.
+    /// Number of messages skipped since startup because their mirror or sourcing stream could never store them.
     pub fn skipped(&self) -> u64 {
         self.skipped.counts().map(|(_, count)| count).sum()
     }

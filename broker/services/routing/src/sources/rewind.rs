@@ -1,5 +1,5 @@
-//! Sets the start position of a source that is added again. A stream keeps a removed source's mark, which would otherwise
-//! override it.
+//! Sets the start position of a source that is added to a stream again. The stream keeps a removed source's last copied position
+//! (its mark), which would otherwise override the configured start.
 
 use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, StreamSource};

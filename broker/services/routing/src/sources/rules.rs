@@ -20,7 +20,8 @@ pub fn filters(source: &StreamSource) -> Vec<&str> {
     all.filter(|filter| !filter.is_empty()).collect()
 }
 
-/// Identifies a source in its destination's marks. It depends only on names, so it survives a backup and a migration.
+/// Returns the ID under which a destination stores its last copied position for this source. It depends only on names, so it
+/// survives a backup and a migration.
 pub fn source_id(source: &StreamSource) -> StreamId {
     let consumer = source.consumer.as_ref().map_or("", |consumer| &*consumer.name);
     // No stream has an ID this high.
@@ -41,7 +42,7 @@ fn hash(parts: &[&str]) -> u64 {
     })
 }
 
-/// The filters and their destinations, as the source header shows them.
+/// Formats a source's filters and their transform destinations as the `Nats-Stream-Source` header shows them.
 pub(super) fn selection(source: &StreamSource) -> String {
     let list = |parts: Vec<&str>| match parts.is_empty() {
         true => ">".to_owned(),
@@ -119,7 +120,8 @@ pub(super) fn headers<'a>(block: &'a [u8], source: Option<&[u8]>) -> Cow<'a, [u8
     }
 }
 
-/// The ID and the rollup of a copy. A stream that does not allow rollups stores the copy without one.
+/// Reads `Nats-Msg-Id` and `Nats-Rollup` from a copied message's headers. A stream that does not allow rollups stores the copy
+/// without one.
 pub(crate) fn conditions<'a>(config: &StreamConfig, block: &'a [u8]) -> Conditions<'a> {
     Conditions {
         msg_id: headers::value(block, "Nats-Msg-Id").unwrap_or_default(),

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::feed::{Fault, Feed};
 use super::{Destination, Feeds, Service, Sources, source_id};
 
-/// Leaves time to answer before a client's default timeout.
+/// Time limit for a mirror's or source's status request. It leaves time to respond before a client's default timeout.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Sources {

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::feed::Feed;
 use super::{Destination, Feeds, Service, rules};
 
-/// Changes come in bursts.
+/// Delay between two passes of the supervisor, because stream changes come in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SWEEP_DELAY: Duration = Duration::from_millis(250);
@@ -81,7 +81,7 @@ impl Service {
             && feed.check_current(streams).is_ok()
     }
 
-    /// `None` unless this node leads the origin.
+    /// Creates the feed for one source of a destination. Returns `None` unless this node leads the origin.
     fn feed(&self, (stream, config): &Destination, source: &StreamSource) -> Option<Arc<Feed>> {
         let origin = self
             .streams
@@ -100,7 +100,8 @@ impl Service {
         }))
     }
 
-    /// A stream that is not synced to disk may have lost messages, which an idle feed would not notice.
+    /// Restarts the feed into an in-memory or asynchronously persisted stream after a leader change. Such a stream may have lost
+    /// messages, which an idle feed would not notice.
     async fn restart_feed(self: Arc<Self>, stream: StreamRef, source: StreamSource) {
         let is_needed = || {
             let config = self

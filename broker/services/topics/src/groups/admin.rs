@@ -17,7 +17,8 @@ use crate::scope::Scope;
 use crate::topic::Topic;
 
 impl Scope<'_> {
-    /// Deleting a group removes offsets that other users committed.
+    /// Whether the principal may delete groups. That needs the right to purge the offsets stream, because it removes offsets
+    /// that other users committed.
     pub fn may_delete_groups(&self) -> bool {
         self.may_administer(Operation::Purge, offsets::STREAM)
     }
@@ -36,7 +37,8 @@ impl Scope<'_> {
         Ok(described)
     }
 
-    /// After `GROUP_ID_NOT_FOUND`, clients fall back to the classic request.
+    /// Describes a KIP-848 group. Any other group gets `GROUP_ID_NOT_FOUND`, after which clients fall back to the classic
+    /// request.
     pub async fn describe_assigned(&self, group: &str) -> Result<DescribedConsumers, ErrorCode> {
         match &*self.entry(group).await?.members() {
             members if members.is_assigned() => Ok(members

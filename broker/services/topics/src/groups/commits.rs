@@ -20,7 +20,7 @@ const MAX_METADATA_BYTES: usize = 4096;
 /// Bounds the size of a commit, in which each stored offset repeats the group's name.
 const MAX_NAME_BYTES_PER_COMMIT: usize = 32 << 20;
 
-/// Applies a coordinator's error to all partitions that exist and are authorized.
+/// Sets a coordinator's error on every partition that exists and is authorized.
 pub(crate) fn fail_remaining(topics: &mut [CommittedTopic], error: ErrorCode) {
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     partitions

@@ -63,7 +63,7 @@ async fn maintain_account(store: &Topics, account: &str) -> Result<(), Error> {
         }
     }
     for group in groups {
-        // Keep the offsets of forwarders, which would otherwise start over.
+        // Keep the offsets of the broker's own topic forwarders (`mainstem.to`), which would otherwise start over.
         if !group.starts_with(GROUP_PREFIX)
             && let Ok(entry) = store.group(account, &group).await
         {

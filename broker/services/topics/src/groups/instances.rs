@@ -10,7 +10,7 @@ use super::offsets::{STREAM, TABLE, token};
 use crate::error::coordinator_code;
 use crate::service::Topics;
 
-/// Separates the group from the instance's name in a key. Only these rows have five tokens.
+/// Separates the group from the instance's name in a row's subject. In the offsets stream, only instance rows have five tokens.
 const INFIX: &str = "rest.consumer.instance";
 
 /// An account's instance rows, valid for one term of this node as its coordinator.
@@ -49,7 +49,7 @@ impl InstanceTable {
     pub async fn put(&self, store: &Topics, group: &str, name: &str, value: &[u8]) -> Result<(), ErrorCode> {
         let ((stream, _), key) = (store.coordinated_stream(&self.account)?, key(group, name));
         let mut row = TABLE.row(&key, value, Expected::Row(0));
-        // The term fences earlier coordinators.
+        // The write chain of this leadership term fences earlier coordinators, so the row needs no condition.
         row.conditions = Conditions::default();
         let stored = store
             .streams

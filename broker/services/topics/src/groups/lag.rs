@@ -99,7 +99,7 @@ pub async fn committed(store: &Topics, account: &str, only: Option<&str>) -> Res
     Ok(groups.into_values().collect())
 }
 
-/// Like [`committed`], with end offsets and lag.
+/// Like [`committed_groups`], with end offsets and lag.
 pub async fn account_lag(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
     let mut groups = committed(store, account, only).await?;
     let id = |partition: &PartitionLag| {

@@ -67,7 +67,7 @@ pub(crate) struct GroupEntry {
     stream: StreamRef,
     lead: Leadership,
     members: Mutex<Members>,
-    /// Whether the stored membership is outdated. Held while it is written.
+    /// Whether the stored membership is outdated. The lock is held while the membership is written.
     is_unsaved: tokio::sync::Mutex<bool>,
     /// Whether the stored membership may be non-empty.
     is_stored: AtomicBool,

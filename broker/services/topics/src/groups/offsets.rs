@@ -33,7 +33,7 @@ pub(crate) type Partition = (String, i32);
 pub(crate) struct Committed {
     pub(crate) offset: i64,
     pub(crate) leader_epoch: i32,
-    /// The partition had reached that epoch at the commit.
+    /// Whether the partition had already reached `leader_epoch` when the offset was committed.
     pub(crate) is_known_epoch: bool,
     pub(crate) metadata: String,
     /// The ID of the partition's stream, which detects a topic recreated under the same name.
@@ -112,7 +112,7 @@ pub(crate) async fn for_each(
     group: Option<&str>,
     mut visit: impl FnMut(String, Partition, u64, Committed),
 ) -> Result<(), Error> {
-    // With `*.*.*`, every page would visit all subjects.
+    // Scan without a filter for all groups: with `*.*.*`, every page would visit all subjects.
     let filter = group.map(|group| format!("{}.*.*", token(group)));
     let mut rows = TABLE.table(streams, account).scan(filter.as_deref());
     while let Some(message) = rows.next().await? {
@@ -172,7 +172,8 @@ impl GroupEntry {
         Ok(offsets)
     }
 
-    /// Stores offsets that were decided at `decided_seq` of the stream. An offset that was committed after that is kept.
+    /// Stores offsets that were decided when the offsets stream was at `decided_seq`. A partition whose offset was committed
+    /// since then keeps it.
     pub(crate) async fn commit(
         &self,
         store: &Topics,

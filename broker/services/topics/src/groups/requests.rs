@@ -115,7 +115,7 @@ impl Scope<'_> {
                     entry.save(self.store).await?;
                     return response.map_err(|_| ErrorCode::NOT_COORDINATOR);
                 }
-                // The other members have moved to the new coordinator.
+                // This node is no longer the same coordinator, so the other members have moved on and the wait would never end.
                 Err(_) if self.store.coordinated_stream(self.account())?.1 != entry.lead => {
                     return Err(ErrorCode::NOT_COORDINATOR);
                 }

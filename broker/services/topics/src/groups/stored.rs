@@ -61,7 +61,7 @@ impl Members {
         std::mem::take(&mut self.classic.is_changed) | std::mem::take(&mut self.assigned.is_changed)
     }
 
-    /// Encodes to nothing if there are no members to restore.
+    /// Encodes the membership row, which is empty if there are no members to restore.
     fn encode(&self) -> Vec<u8> {
         let classic = Some(self.classic.stored()).filter(|group| !group.members.is_empty());
         let assigned = self.is_assigned().then(|| self.assigned.stored());
@@ -92,7 +92,7 @@ impl GroupEntry {
         Ok(())
     }
 
-    /// Returns false while format 5 is not available.
+    /// Writes the membership row. Returns false, without writing, while format 5 is not available.
     async fn write(&self, store: &Topics) -> Result<bool, Error> {
         if !matches!(store.streams.require_format_5().await, Ok(Some(_))) {
             return Ok(false);

@@ -37,7 +37,7 @@ pub struct PendingAppend {
 
 impl Scope<'_> {
     /// Validates a batch and submits it. Batches are stored in the order of these calls. `enlisted` is the outcome of
-    /// [`enlist`](Self::enlist), if the producer relies on it.
+    /// [`add_to_transaction`](Self::add_to_transaction), if the producer relies on it.
     pub async fn append(
         &self,
         topic: &str,
@@ -137,7 +137,7 @@ impl Scope<'_> {
             ErrorCode::INVALID_PRODUCER_ID_MAPPING
             | ErrorCode::INVALID_REQUEST
             | ErrorCode::POLICY_VIOLATION => error,
-            // Kafka uses this code here because all producers retry it.
+            // Kafka uses `NOT_ENOUGH_REPLICAS` here because all producers retry it.
             _ => ErrorCode::NOT_ENOUGH_REPLICAS,
         })
     }

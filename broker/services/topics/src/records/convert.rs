@@ -123,7 +123,8 @@ pub(crate) fn rebuild_without(
     Ok(builder.finish())
 }
 
-/// Implements [`StreamEvents::compact_batch`](mainstem_streams::StreamEvents::compact_batch).
+/// Implements [`StreamEvents::unpack`](mainstem_streams::StreamEvents::unpack): visits a Kafka batch's records as native
+/// messages, and counts the unreadable ones.
 pub fn thin(stored: &Stored<'_>, deleted: &[u64]) -> Option<Vec<u8>> {
     let (batch, _) = Batch::read(stored.data)
         .ok()
@@ -157,7 +158,8 @@ pub(super) fn rebuild(
     Ok((builder.len() <= max_bytes).then_some(builder))
 }
 
-/// Stops at an unreadable record, or once `builder` exceeds `max_bytes`.
+/// Copies a batch's records, except the `deleted` sequences, into `builder`. Stops at an unreadable record, or once `builder`
+/// exceeds `max_bytes`.
 fn copy_records(
     builder: &mut BatchBuilder,
     data: &[u8],

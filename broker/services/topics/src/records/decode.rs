@@ -40,7 +40,7 @@ pub(crate) async fn bounded<T: Send + 'static>(
     streams.decompress(move || decode(&data, STORED_BYTES)).await
 }
 
-/// Whether clients can read a stored batch as it is. An error from [`bounded`] decoding also means that they cannot.
+/// Whether clients can read a stored batch as it is. An error from [`decode_bounded`] also means that they cannot.
 pub(crate) fn is_well_formed(data: &[u8], limit: usize) -> Result<bool, InvalidRecords> {
     let (batch, _) = Batch::read(data)?;
     let mut records = Records::new(&batch, STORED_BYTES)?.decompressing_up_to(VALIDATED_BYTES);

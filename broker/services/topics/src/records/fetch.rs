@@ -66,7 +66,8 @@ impl Isolation {
 }
 
 impl Fetch {
-    /// The first batch is returned even if it exceeds `max_bytes`. With `None`, only offsets are returned.
+    /// Starts a fetch of up to `max_bytes`. The first batch is returned even if it is larger. With `None`, only offsets are
+    /// returned.
     pub fn new(max_bytes: Option<usize>, isolation: Isolation) -> Self {
         Self {
             budget: max_bytes,
@@ -314,7 +315,8 @@ impl RecordCollector {
         }
     }
 
-    /// Sets the epoch by the batch's last offset: an earlier one would look like truncation.
+    /// Adds a batch that this broker built, with the leader epoch of its last offset: an earlier epoch would look like
+    /// truncation to clients.
     fn push_built(&mut self, mut built: Vec<u8>) {
         if let Ok((batch, _)) = Batch::read(&built) {
             let last = batch.base_offset() + i64::from(batch.last_offset_delta());
@@ -344,8 +346,9 @@ impl RecordCollector {
     }
 }
 
-/// A batch that covers offsets without records. segmentio/kafka-go delivers control records, and continues at offset 1 after an empty
-/// batch. So this one looks compacted instead: its only record precedes the fetch offset, where every consumer discards it.
+/// Builds a batch that moves a consumer over offsets without records. A control record or an empty batch would not do:
+/// segmentio/kafka-go delivers the former, and continues at offset 1 after the latter. So the batch looks compacted instead: its
+/// only record precedes the fetch offset, where every consumer discards it.
 fn filler(from: i64, last: i64) -> Vec<u8> {
     if from == 0 {
         return BatchBuilder::new(last).finish();

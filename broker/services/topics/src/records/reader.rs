@@ -26,7 +26,7 @@ use crate::topic::Topic;
 pub const END: i64 = -1;
 pub const BEGINNING: i64 = -2;
 
-/// A wait on another node cannot be cancelled, so it is kept short.
+/// Maximum time that a read waits for new records on another node. Such a wait cannot be cancelled, so it is kept short.
 const REMOTE_WAIT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay when a partition cannot be watched.

@@ -121,7 +121,7 @@ async fn visit_records(
 #[derive(Default)]
 struct Index {
     keys: Vec<u8>,
-    /// Number, timestamp, key, and whether it has a value.
+    /// For each record: its index in the batch, its timestamp, the range of its key in `keys`, and whether it has a value.
     records: Vec<(u32, i64, Option<Range<usize>>, bool)>,
 }
 

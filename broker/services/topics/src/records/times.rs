@@ -13,7 +13,8 @@ pub(crate) type Hit = (u64, i64);
 pub(crate) struct TimestampSearch<'a> {
     streams: &'a Streams,
     stream: &'a StreamRef,
-    /// Each period with its last sequence.
+    /// The stream's periods (ranges of sequences for which it tracks the highest producer timestamp), each with its last
+    /// sequence.
     periods: Vec<(Period, u64)>,
 }
 

@@ -159,7 +159,8 @@ fn too_large(max_bytes: usize) -> Refusal {
     Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, reason)
 }
 
-/// Streams account whole bytes per message, and would reclaim a batch with less than one.
+/// Whether a batch has more records than stored bytes. Streams account whole bytes per message, so they would charge it nothing
+/// and reclaim it.
 fn is_too_dense(batch: &Batch<'_>, bytes: usize) -> bool {
     batch.count() as usize > bytes + OVERHEAD_BYTES
 }
@@ -227,7 +228,7 @@ impl Rules {
 impl Findings {
     fn reject_record(&mut self, number: i32, error: ErrorCode, reason: &str) {
         let refusal = self.refusal.get_or_insert_with(|| Refusal::new(error, reason));
-        // Kafka's precedence.
+        // As in Kafka, `INVALID_TIMESTAMP` takes precedence over other record errors.
         if error == ErrorCode::INVALID_TIMESTAMP && refusal.error != error {
             (refusal.error, refusal.reason) = (error, reason.to_owned());
         }

@@ -23,9 +23,9 @@ const MAX_MESSAGE_BYTES: usize = 16 << 20;
 #[derive(Default)]
 pub(super) struct Chunk {
     pub(super) messages: Vec<Forwarded>,
-    /// The first sequence, the reason and the number of records.
+    /// Runs of skipped records: the first sequence, the reason and the number of records.
     pub(super) skipped: Vec<(u64, Skip, u64)>,
-    /// Every sequence up to this one is a message, skipped, or has no record.
+    /// The last sequence that the chunk covers. Each one up to it is in `messages` or `skipped`, or has no record.
     pub(super) last_seq: u64,
     /// The storage time of the latest record; 0 without records.
     pub(super) stored_ns: u64,

@@ -77,14 +77,14 @@ struct Partition {
     store: Arc<Topics>,
     topic: Topic,
     stream: StreamRef,
-    /// Its offset equals the last forwarded sequence; `None` until it is loaded.
+    /// The forwarding position, whose offset equals the last forwarded sequence; `None` until it is loaded.
     position: watch::Sender<Option<Position>>,
 }
 
 /// State carried from one forwarding attempt to the next.
 #[derive(Default)]
 struct State {
-    /// Counts the partition as stalled.
+    /// A clone of `TopicRoutes::stalled`, held while the partition is stalled so that monitoring counts it.
     stall: Option<Arc<()>>,
     /// Kept after a success: it tracks whether live subscribers keep up.
     forwarder: Option<Forwarder>,
@@ -102,7 +102,7 @@ impl Partition {
         let _ = timeout(FINAL_COMMIT_TIMEOUT, self.commit(&mut committed)).await;
     }
 
-    /// Returns when another node leads the partition.
+    /// Forwards chunks, retrying after errors, until another node leads the partition.
     async fn forward(&self) {
         let (mut max_records, mut backoff, mut state, mut logged) =
             (MAX_CHUNK_RECORDS, MIN_BACKOFF, State::default(), None::<Instant>);
@@ -136,7 +136,7 @@ impl Partition {
         let ends = streams.bounds(account, name)?;
         if ends.stable_seq <= offset {
             state.stall = None;
-            // The end of a transaction takes a sequence too.
+            // Waiting for the next sequence also covers an open transaction, since its end marker takes a sequence too.
             growth.wait_for_seq(ends.last_seq + 1).await;
             let has_grown = streams.bounds(account, name)?.last_seq > ends.last_seq;
             return if has_grown {
@@ -205,7 +205,8 @@ impl Partition {
             .ok_or(Error::NotAvailable)
     }
 
-    /// Without a committed offset, forwarding starts at the earliest record.
+    /// Returns the forwarding position, loading the committed one on first use. Without one, forwarding starts at the earliest
+    /// record.
     async fn load(&self) -> Result<Position, Error> {
         if let Some(position) = *self.position.borrow() {
             return Ok(position);

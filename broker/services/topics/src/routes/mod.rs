@@ -53,7 +53,7 @@ pub struct TopicRoutes {
     changes: watch::Sender<()>,
     chunks: Semaphore,
     position_requests: Semaphore,
-    /// Each stalled forwarder holds a clone.
+    /// Counts the stalled forwarders by its reference count: each holds a clone.
     stalled: Arc<()>,
 }
 
@@ -85,10 +85,10 @@ impl Outbound {
     }
 }
 
-/// Figures for monitoring.
+/// Forwarding statistics for monitoring.
 pub struct Report {
     pub forwarded: u64,
-    /// By reason.
+    /// Number of records that were not forwarded, by reason.
     pub skipped: Vec<(&'static str, u64)>,
     pub stalled: u64,
     pub suspended: u64,
@@ -125,7 +125,7 @@ impl TopicRoutes {
         self.registry.open(streams);
     }
 
-    /// See [`StreamEvents::stream_changed`](mainstem_streams::StreamEvents::stream_changed).
+    /// Updates a topic's routes and forwarders after one of its streams was created, changed or deleted (`config` is `None`).
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         if config.is_some() && stream.name()[..] == *mainstem_schema_registry::STREAM {
             let source = SchemaSource(self.registry.validator(stream.account()));

@@ -50,7 +50,7 @@ impl Pattern {
             _ if !subject::is_literal(text.as_bytes()) || text.contains(',') => {
                 Err("expected one subject without wildcards")
             }
-            // A key could then address the broker's APIs.
+            // With `{key}` as the first token, a record key could address the broker's APIs.
             Self { key: Some(0), .. } => Err("{key} cannot be the first token"),
             template => Ok(template),
         }

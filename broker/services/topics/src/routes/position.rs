@@ -88,8 +88,8 @@ pub(crate) async fn serve(
 }
 
 impl Scope<'_> {
-    /// Moving a forwarder's position skips or repeats records, so it requires permission to configure the topic, and forwarding
-    /// must be off.
+    /// Checks that the principal may change a group's offsets, if it is a forwarder's group. Moving a forwarder's position skips
+    /// or repeats records, so it requires permission to configure the topic, and forwarding must be off.
     pub fn check_forwarder_group(&self, group: &str) -> Result<(), ErrorCode> {
         let Some(name) = group.strip_prefix(GROUP_PREFIX) else {
             return Ok(());

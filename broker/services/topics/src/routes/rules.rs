@@ -19,7 +19,8 @@ pub(crate) const FROM: &str = "mainstem.from";
 pub(crate) const TO: &str = "mainstem.to";
 pub(crate) const PARTITIONER: &str = "mainstem.partitioner";
 pub(crate) const SETTINGS: [&str; 3] = [FROM, TO, PARTITIONER];
-/// Present until all partitions of a new topic exist. Capturing earlier would refuse publishers.
+/// Metadata key that is present until all partitions of a new topic exist. It delays `mainstem.from`, which would otherwise
+/// refuse publishers.
 pub(crate) const INCOMPLETE: &str = "mainstem.incomplete";
 /// Suffix that turns a setting's name into the metadata key of the user who set it.
 const OWNER_SUFFIX: &str = ".owner";
@@ -51,7 +52,8 @@ fn parse(setting: &str, value: &str) -> Result<Vec<Pattern>, &'static str> {
     }
 }
 
-/// Empty if the setting is absent, or was made invalid through the JetStream API.
+/// Returns the subject patterns of a routing setting. Empty if the setting is absent, or was made invalid through the JetStream
+/// API.
 pub(crate) fn patterns(config: &StreamConfig, setting: &str) -> Vec<Pattern> {
     config
         .metadata
@@ -98,7 +100,7 @@ impl Route {
         }
     }
 
-    /// Only a topic that both captures and forwards can be part of a cycle.
+    /// Whether the topic both captures and forwards messages. Only such a topic can be part of a cycle.
     pub(super) fn is_relay(&self) -> bool {
         self.to.is_some() && !(self.from.is_empty() && self.topic.config.subjects.is_empty())
     }
@@ -198,7 +200,7 @@ impl Scope<'_> {
         let owner = match after.config.metadata.get(setting) {
             None => None,
             Some(_) if permits(self.principal, after, setting) => self.principal.user(),
-            // AlterConfigs repeats the settings that it keeps.
+            // An unchanged setting keeps its owner, since AlterConfigs repeats the settings that it keeps.
             value if value == before.config.metadata.get(setting) => owner(&before.config, setting),
             Some(_) => {
                 let needed = if setting == FROM {

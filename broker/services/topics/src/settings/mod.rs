@@ -36,7 +36,8 @@ const MAX_BATCH_BYTES: usize = 64 << 20;
 const GRACE_MS: i64 = 600_000;
 
 impl Setting {
-    /// Does not allocate: it runs for each produced batch.
+    /// Returns the value stored in the stream's metadata under this setting's key plus `suffix`. Does not allocate: it runs for
+    /// each produced batch.
     fn stored<'a>(&self, config: &'a StreamConfig, suffix: &str) -> Option<&'a str> {
         let keys = config
             .metadata
@@ -248,7 +249,7 @@ pub(crate) fn apply(config: &mut StreamConfig, name: &str, value: Option<&str>) 
         return rules::set(config, name, value);
     }
     let Some(setting) = table::all().find(|setting| setting.name == name) else {
-        // MirrorMaker resets all settings that its source knows.
+        // Resetting an unknown setting succeeds, because MirrorMaker resets all settings that its source broker knows.
         return value.map_or(Ok(()), |_| Err(format!("unknown topic config {name:.100}")));
     };
     let invalid = |value: &str| format!("invalid value for {name}: {:?}", format!("{value:.100}"));

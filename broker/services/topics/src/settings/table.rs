@@ -95,7 +95,7 @@ pub(super) const STANDARD: &[Setting] = &[
     COMPRESSION,
     GZIP_LEVEL,
     ZSTD_LEVEL,
-    // The rest have no effect here.
+    // The remaining settings are accepted but have no effect.
     row("compression.lz4.level", Int(1, 17), "9"),
     row("segment.bytes", SIZE, "1073741824"),
     row("segment.index.bytes", SIZE, "10485760"),
@@ -115,7 +115,7 @@ pub(super) const STANDARD: &[Setting] = &[
     row("local.retention.bytes", Long(-2), "-2"),
 ];
 
-/// Shown only when set.
+/// Settings that DescribeConfigs shows only when they are set.
 pub(super) const OPTIONAL: &[Setting] = &[
     KEY_VALIDATION,
     VALUE_VALIDATION,

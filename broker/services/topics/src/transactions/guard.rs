@@ -81,7 +81,7 @@ impl<'a> TransactionGuard<'a> {
         let before = self.cached().transaction;
         let mut changed = Transaction::clone(&before);
         if let Err(error) = change(&mut changed) {
-            // These errors are fatal to producers, so first confirm that this node is still the coordinator.
+            // Errors from `change` are fatal to producers, so first confirm that this node is still the coordinator.
             self.store
                 .confirm_lead(self.table.stream.account(), self.table.lead)
                 .await?;

@@ -10,7 +10,7 @@ use crate::calls::text;
 use crate::groups::offsets::{Committed, Partition};
 
 const VERSION: u8 = 1;
-/// The last epoch only fences the previous one; the producer continues with a new ID.
+/// The highest producer epoch. It only fences the previous one; the producer continues with a new ID.
 const LAST_EPOCH: u16 = i16::MAX as u16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

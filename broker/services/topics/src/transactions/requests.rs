@@ -159,7 +159,7 @@ impl Scope<'_> {
         }
     }
 
-    /// Offsets are stored in the transaction's own row, so this only has to begin the transaction.
+    /// Handles `AddOffsetsToTxn`. Offsets are stored in the transaction's own row, so this only has to begin the transaction.
     pub async fn add_offsets(&self, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
         let no_partitions = self.enlistment(
             request.transactional_id,
@@ -219,7 +219,7 @@ impl Scope<'_> {
         };
         let error = match recorded.await.err().unwrap_or_default() {
             ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
-            // Clients do not expect this code from a group coordinator.
+            // Clients do not expect `CONCURRENT_TRANSACTIONS` from a group coordinator.
             ErrorCode::CONCURRENT_TRANSACTIONS => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             error => error,
         };
@@ -230,7 +230,7 @@ impl Scope<'_> {
         }
     }
 
-    /// With `bumps_epoch`, each transaction has its own producer epoch (KIP-890).
+    /// Handles `EndTxn`. With `bumps_epoch`, each transaction has its own producer epoch (KIP-890).
     pub async fn end_transaction(&self, request: EndTxnRequest, bumps_epoch: bool) -> EndTxnResponse {
         let producer = writer(request.producer_id, request.producer_epoch);
         let ended = async {

@@ -11,14 +11,14 @@ pub enum Cycle {
     /// The copy comes from outside any cycle, and is refused like a publish.
     #[default]
     None,
-    /// The copy is new to its destination, and may use the outbox's reserve.
+    /// The copy reaches this stream of the cycle for the first time, and may use the outbox's reserved capacity.
     Passing,
-    /// The copy has passed its destination before, and is dropped.
+    /// The copy has passed through this stream before, and is dropped.
     Returning,
 }
 
 impl Cycle {
-    /// Classifies a copy by its header block, for a destination that is in a cycle with the sender.
+    /// Classifies a republished copy by its headers (`block`), for a destination stream that is in a cycle with the sender.
     pub fn classify(_: Format6, destination: &str, block: &[u8]) -> Self {
         let origin = headers::value(block, "Nats-Stream-Source")
             .and_then(|value| value.split(|byte| *byte == b' ').next());

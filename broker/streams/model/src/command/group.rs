@@ -1,4 +1,4 @@
-//! Publishes whose outcomes depend on each other. Format 5.
+//! The command that groups publishes whose outcomes depend on each other. Requires format version 5.
 
 use mainstem_record::{Reader, Writer};
 
@@ -30,7 +30,7 @@ impl Group {
         Ok((stream, Self { count, is_atomic }))
     }
 
-    /// Decodes a `Group` command; `None` for any other command.
+    /// Decodes a `PublishGroup` command; `None` for any other command.
     #[inline]
     pub fn from_command(command: &[u8]) -> Option<(StreamId, Self)> {
         Self::decode(command.strip_prefix(&[GROUP])?).ok()

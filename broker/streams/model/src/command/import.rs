@@ -1,4 +1,4 @@
-//! Storing a message with the sequence and timestamp that it has at its origin. Format 5.
+//! The command that stores a message with the sequence and timestamp that it has at its origin. Requires format version 5.
 
 use mainstem_record::{Reader, Record, Writer};
 
@@ -7,15 +7,17 @@ use super::{Conditions, IMPORT, InvalidCommand, Storable, StreamId, put_header};
 /// Stores a message of a mirror's origin or of another server. Sequences that it skips count as deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Import<'a> {
-    /// The stream must be a mirror, whose retention and limits may drop or refuse the message. Otherwise it must be importing.
+    /// If set, the stream must be a mirror, whose retention and limits may drop or refuse the message. Otherwise a migration
+    /// must be filling the stream.
     pub is_mirror: bool,
     /// The stream must have reached this sequence, so that a refused message is never overtaken.
     pub previous: u64,
     pub seq: u64,
     pub timestamp_ns: u64,
-    /// Nothing is checked: the ID is remembered, the rollup applied, and the link raises a mark.
+    /// These are not checked as preconditions: the message ID is recorded for deduplication, the rollup is applied, and the link
+    /// advances its source's forwarding mark.
     pub conditions: Conditions<'a>,
-    /// `None` only raises the last sequence.
+    /// The message. `None` only raises the stream's last sequence to `seq`.
     pub record: Option<Record<'a>>,
 }
 

@@ -34,7 +34,7 @@ pub trait Storable {
         self.encode_for(stream, out);
     }
 
-    /// Appends the command.
+    /// Appends the encoded command, addressed to `stream`, to `out`.
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>);
 }
 
@@ -94,24 +94,25 @@ pub enum Command {
         consumer: ConsumerId,
     },
     Progress(Progress),
-    /// Discards a consumer's delivery state and restarts it at `start_seq`. Format 5.
+    /// Discards a consumer's delivery state and restarts it at `start_seq`. Requires format version 5.
     ResetConsumer {
         stream: StreamId,
         consumer: ConsumerId,
         start_seq: u64,
     },
-    /// Trims the stream's outbox up to `seq`. Format 5.
+    /// Records that the stream's messages up to `seq` have been republished, which trims its outbox. Requires format version 5.
     Republished {
         stream: StreamId,
         seq: u64,
     },
-    /// Replaces a forwarding mark, also with a lower one. Format 6.
+    /// Sets the highest sequence that `stream` has received by forwarding from `source` (its forwarding mark), even to a lower
+    /// value. Requires format version 6.
     SetMark {
         stream: StreamId,
         source: StreamId,
         seq: SourceSeq,
     },
-    /// Creates or replaces a consumer of an importing stream. Format 5.
+    /// Creates or replaces a consumer of a stream that is being imported. Requires format version 5.
     ImportConsumer {
         stream: StreamId,
         consumer: ConsumerId,
@@ -123,12 +124,12 @@ pub enum Command {
         number: u64,
         step: Step,
     },
-    /// Begins or ends a transaction. Format 2.
+    /// Begins or ends a transaction. Requires format version 2.
     TransactionMarker {
         stream: StreamId,
         marker: Marker,
     },
-    /// Removes the messages in the inclusive `ranges`, and stores `note` unless it is empty. Format 2.
+    /// Removes the messages in the inclusive `ranges`, and stores `note` unless it is empty. Requires format version 2.
     Compact {
         stream: StreamId,
         ranges: Vec<(u64, u64)>,
@@ -141,7 +142,8 @@ pub enum Command {
 pub enum Outcome {
     /// Stored at this sequence; for a record of several messages, the sequence of the last.
     Stored { seq: u64 },
-    /// Stored, and this is its counter's new total. Only the leader's proposer reports it. Format 5.
+    /// The message was stored in a counter stream, and `total` is its counter's new value. Only the leader's proposer reports
+    /// it. Requires format version 5.
     Counted { seq: u64, total: Box<str> },
     /// Not stored, because a message with the same ID already was.
     Duplicate { seq: u64 },
@@ -237,8 +239,8 @@ impl<'a> Decoded<'a> {
     }
 }
 
-/// Returns the record of command `ordinal` in an entry, resolving shares. `None` if the command stores no message or was omitted
-/// from the entry.
+/// Returns the record of command `ordinal` in an entry, resolving a [`Share`] to the record that it refers to. `None` if the
+/// command stores no message or was omitted from the entry.
 #[inline]
 pub fn record_at<'a>(
     entry: &EntryReader<'a>,
@@ -262,7 +264,8 @@ pub fn unconditional_record(command: &[u8]) -> Option<Record<'_>> {
     Record::decode(reader.rest().strip_prefix(&[0])?).ok()
 }
 
-/// Returns the record embedded in a command, if any. Does not resolve shares.
+/// Returns the record embedded in a command, if any. Returns `None` for a [`Share`], which only refers to another command's
+/// record.
 fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCommand> {
     match command.first() {
         Some(&PUBLISH) => publish::record_of(&command[1..]).map(Some),
@@ -292,7 +295,7 @@ pub fn published_to(command: &[u8]) -> Option<StreamId> {
 }
 
 impl Command {
-    /// Appends the command.
+    /// Appends the encoded command to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::CreateStream {

@@ -21,7 +21,7 @@ pub struct Summary {
     pub last_msg_id: Box<[u8]>,
 }
 
-/// A step of a move. The steps up to and including [`CutOver`](Step::CutOver) go to the target group.
+/// A step of a move. The steps up to and including [`CutOver`](MoveStep::CutOver) go to the target group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Creates the target's copy of the stream, dropping any leftovers of an earlier move.
@@ -43,19 +43,20 @@ pub enum Step {
     },
     /// A consumer's encoded row.
     Consumer { consumer: ConsumerId, row: Box<[u8]> },
-    /// A writer's encoded row. Format 2.
+    /// The encoded state of one idempotent or transactional producer. Requires format version 2.
     Writer { writer: u64, row: Box<[u8]> },
-    /// The encoded row of the stream's transaction state. Format 2.
+    /// The encoded row of the stream's transaction state. Requires format version 2.
     TransactionState { row: Box<[u8]> },
-    /// A forwarding mark. Format 4.
+    /// The forwarding mark of `source`: the last of its sequences that was forwarded to this stream. Requires format version 4.
     Mark { source: StreamId, seq: SourceSeq },
-    /// A record that waits to be republished. Format 5.
+    /// A record that waits to be republished. Requires format version 5.
     Outbox { seq: u64, row: Box<[u8]> },
-    /// The next firing time and the sequence of each schedule. Format 5.
+    /// The next firing time and the message sequence of each schedule. Requires format version 5.
     Schedules { firings: Vec<(u64, u64)> },
     /// Ends the copy, which then waits for the cutover. Refused unless the copy matches the source's `summary`.
     Verify { summary: Summary, config: StreamConfig },
-    /// `Verify` and `CutOver` for a stream from a backup, whose size may be accounted differently here. Format 5.
+    /// Combines `Verify` and `CutOver` for a stream restored from a backup, whose size in bytes may be accounted differently
+    /// here. Requires format version 5.
     Restored { summary: Summary, config: StreamConfig },
     /// Makes the target's copy the live stream.
     CutOver,
@@ -100,7 +101,7 @@ impl<'a> MovedMessage<'a> {
         bytes.first() == Some(&super::MOVED_MESSAGE)
     }
 
-    /// Appends the command.
+    /// Appends the encoded command to `out`.
     pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
         put_header(out, super::MOVED_MESSAGE, stream);
         out.put_varint(self.move_id);
@@ -291,7 +292,8 @@ impl Summary {
     }
 }
 
-/// Encodes ascending ranges, each as its distance from the previous one and its length.
+/// Encodes ascending inclusive ranges: their count, then for each the distance of `first` from the previous `last`, and `last -
+/// first`.
 pub(super) fn put_ranges(out: &mut Vec<u8>, ranges: &[(u64, u64)]) {
     out.put_varint(ranges.len() as u64);
     let mut end = 0;

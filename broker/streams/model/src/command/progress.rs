@@ -19,7 +19,6 @@ pub struct Pending {
     pub consumer_seq: u64,
     /// Time of the last delivery, in nanoseconds since the Unix epoch.
     pub delivered_ns: u64,
-    /// Number of deliveries so far.
     pub count: u32,
 }
 

@@ -29,19 +29,21 @@ pub struct Conditions<'a> {
     /// Subject for `expected_last_subject_seq`, if not the message's own. May have wildcards.
     pub expected_subject: Option<&'a [u8]>,
     pub rollup: Rollup,
-    /// Format 4.
+    /// Set on a message forwarded from another stream, to order and deduplicate it. Requires format version 4.
     pub link: Option<Link>,
-    /// Format 6.
+    /// Set on a copy that is republished within a cycle of streams. Requires format version 6.
     pub cycle: Cycle,
 }
 
-/// Identifies a forwarded message. The destination keeps the last `seq` of each source as a mark.
+/// Identifies a message forwarded from the stream `source`. The destination keeps the last `seq` of each source, called its
+/// forwarding mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
     pub source: StreamId,
-    /// The last sequence in flight to the same destination, or the default. The mark must have reached it.
+    /// Source sequence of the preceding message in flight to the same destination, or the default if there is none. The
+    /// destination's forwarding mark must have reached it.
     pub previous: SourceSeq,
-    /// At or below the mark, the message is a duplicate.
+    /// The message's own source sequence. At or below the destination's forwarding mark, the message is a duplicate.
     pub seq: SourceSeq,
 }
 
@@ -107,7 +109,7 @@ impl Storable for Publish<'_> {
 }
 
 impl<'a> Publish<'a> {
-    /// Appends the command.
+    /// Appends the encoded command to `out`.
     #[inline]
     pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
         super::put_header(out, super::PUBLISH, stream);

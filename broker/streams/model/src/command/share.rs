@@ -16,7 +16,7 @@ pub struct Share<'a> {
     /// Number of commands back to the publish.
     pub distance: usize,
     pub subject: &'a [u8],
-    /// The share's own encoded [`Conditions`]. Empty before format 4.
+    /// The share's own encoded [`Conditions`]. Empty before format version 4.
     pub conditions: &'a [u8],
 }
 

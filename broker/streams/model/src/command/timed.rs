@@ -1,10 +1,11 @@
-//! The command that the leader proposes when a message's deadline is reached. Format 5.
+//! The command that the leader proposes when a message's deadline (its TTL or its schedule) is reached. Requires format version
+//! 5.
 
 use mainstem_record::{Reader, Record, Writer};
 
 use super::{InvalidCommand, Storable, StreamId, TIMED, put_header};
 
-/// Acts on the message `seq`. Proposing it again has no further effect.
+/// Expires, fires or indexes the message at sequence `seq`. Proposing it again has no further effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timed<'a> {
     pub seq: u64,
@@ -22,7 +23,7 @@ pub enum TimedAction {
         next_ns: u64,
         rolls_up: bool,
     },
-    /// Indexes some of the messages that were stored before deadlines were enabled, starting with this one.
+    /// Adds to the deadline index a batch of the messages that were stored before deadlines were enabled, starting at `seq`.
     Index,
 }
 

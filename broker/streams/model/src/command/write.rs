@@ -1,4 +1,4 @@
-//! Commands of idempotent and transactional producers (writers). Format 2.
+//! Commands of idempotent and transactional producers (writers). They require format version 2.
 
 use mainstem_record::{Reader, Writer as _};
 
@@ -28,7 +28,7 @@ pub struct Write<'a> {
     /// Producer timestamp of the record's newest message, in milliseconds since the Unix epoch.
     pub produced_ms: i64,
     pub numbering: Option<Numbering>,
-    /// Present from format 5 on; 0 if the epoch is unknown.
+    /// The Kafka leader epoch. Present from format version 5 on; 0 if the epoch is unknown.
     pub leader_epoch: Option<u32>,
     /// With a `numbering`, the message ID is checked only if the writer is still unknown, and is not recorded: IDs deduplicated
     /// numbered records before format 2. Without one, the publish has an ID only from format 5 on, and is deduplicated as usual.

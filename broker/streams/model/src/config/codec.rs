@@ -13,7 +13,7 @@ const VERSION: u8 = 2;
 /// Version 3 added a stream's placement. It is written only for streams that have one.
 const PLACEMENT_VERSION: u8 = 3;
 
-/// Version 4 added the settings of format 5. It is written only for streams and consumers that use one.
+/// Encoding version 4 added the settings of cluster format version 5. It is written only for streams and consumers that use one.
 const FEATURES_VERSION: u8 = 4;
 
 /// Error from decoding a configuration.
@@ -141,7 +141,7 @@ impl ByteEnum for ReplayPolicy {
 }
 
 impl StreamConfig {
-    /// Appends the configuration.
+    /// Appends the encoded configuration to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let has_features = self.needs_format_5();
         out.put_u8(match self.placement {
@@ -251,7 +251,7 @@ impl StreamConfig {
 }
 
 impl ConsumerConfig {
-    /// Appends the configuration.
+    /// Appends the encoded configuration to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let has_features = self.needs_format_5();
         out.put_u8(if has_features { FEATURES_VERSION } else { VERSION });

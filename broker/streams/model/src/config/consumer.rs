@@ -80,7 +80,7 @@ pub struct ConsumerConfig {
     pub filter_subject: Box<str>,
     pub filter_subjects: Vec<Box<str>>,
     pub replay_policy: ReplayPolicy,
-    /// 0: no limit.
+    /// Maximum delivery rate of a push consumer; 0: no limit.
     pub rate_limit_bits_per_s: u64,
     pub sample_freq: Box<str>,
     /// Maximum waiting pull requests.
@@ -101,7 +101,7 @@ pub struct ConsumerConfig {
     pub idle_heartbeat_ns: i64,
     /// Idle time after which the consumer is deleted; 0 for a durable consumer: never.
     pub inactive_threshold_ns: i64,
-    /// 0: the same as the stream.
+    /// Number of replicas; 0: the same as the stream.
     pub num_replicas: i32,
     pub mem_storage: bool,
     pub metadata: Metadata,

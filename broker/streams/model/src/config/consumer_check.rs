@@ -20,7 +20,7 @@ const MIN_EXPIRES_NS: i64 = Duration::from_millis(1).as_nanos() as i64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerLimits {
     pub max_request_batch: i64,
-    /// The node's limit.
+    /// The node-wide limit on a consumer's unacknowledged messages.
     pub max_ack_pending: i64,
     pub account_max_ack_pending: i64,
 }

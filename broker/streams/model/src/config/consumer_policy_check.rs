@@ -90,7 +90,8 @@ impl ConsumerConfig {
         groups.iter().try_for_each(|group| check_group_name(group))
     }
 
-    /// The consumers behind queues, mirrors and sources cannot be paused, reset or given priority groups.
+    /// Fails if the consumer belongs to a queue, mirror or source. Such consumers cannot be paused, reset or given priority
+    /// groups.
     pub fn check_unmanaged(&self) -> Result<(), Error> {
         let is_managed = self.metadata.contains_key(OWNED_KEY) || self.holder().is_some();
         require(

@@ -15,7 +15,7 @@ pub const HOLD_IS_RESERVED: Error = Error::ConsumerCreate(Cow::Borrowed(
 ));
 
 impl StreamConfig {
-    /// Whether only imports may store messages.
+    /// Whether a migration is filling the stream, during which only `Import` commands may store messages.
     #[inline]
     pub fn is_importing(&self) -> bool {
         self.metadata.contains_key(IMPORTING_KEY)
@@ -23,7 +23,8 @@ impl StreamConfig {
 }
 
 impl ConsumerConfig {
-    /// A consumer that keeps messages in a work-queue or interest stream until the stream `holder` has copied them.
+    /// Builds the configuration of a consumer that keeps messages in a work-queue or interest stream until the stream `holder`
+    /// has copied them.
     pub fn hold(name: &str, holder: &str, filter_subjects: Vec<Box<str>>) -> Self {
         Self {
             durable: name.into(),

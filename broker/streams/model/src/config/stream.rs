@@ -112,7 +112,7 @@ pub struct StreamConfig {
     pub max_consumers: i64,
     pub max_msgs: i64,
     pub max_bytes: i64,
-    /// 0: no limit.
+    /// Maximum message age; 0: no limit.
     pub max_age_ns: i64,
     pub max_msgs_per_subject: i64,
     /// Maximum size of headers plus payload, in bytes.
@@ -194,7 +194,7 @@ impl StreamConfig {
         self.origins().next().is_some() || self.subject_transform.is_some() || self.republish.is_some()
     }
 
-    /// Whether any setting cannot be decoded by nodes before format 5.
+    /// Whether any setting cannot be decoded by nodes older than format version 5.
     pub fn needs_format_5(&self) -> bool {
         self.needs_owner()
             || self.is_importing()
@@ -209,7 +209,8 @@ impl StreamConfig {
     /// Whether creating `wanted` is a no-op because this stream exists.
     pub fn satisfies(&self, wanted: &Self) -> bool {
         let (mut existing, mut wanted) = (self.clone(), wanted.clone());
-        // Earlier versions dropped `allow_msg_ttl`, which nats.py sets each time that it creates a bucket.
+        // Earlier versions did not store `allow_msg_ttl`, which nats.py sets each time that it creates a bucket. So ignore it
+        // unless the existing stream has it.
         wanted.allow_msg_ttl &= existing.allow_msg_ttl;
         for config in [&mut existing, &mut wanted] {
             config.owner = Box::default();

@@ -261,7 +261,7 @@ impl StreamConfig {
             .metadata
             .get(CAPTURES_KEY)
             .is_none_or(|value| &**value != CAPTURES_NOTHING);
-        // Messages on a stream's own subjects would bypass the topic's validation.
+        // Messages captured from the stream's own subjects would bypass the Kafka topic's schema validation.
         let is_validation =
             |key: &str| key.starts_with("kafka.confluent.") && key.ends_with(".schema.validation");
         if (captures || !self.subjects.is_empty() || self.origins().next().is_some())

@@ -167,7 +167,8 @@ impl StreamConfig {
         let Some(republish) = &mut self.republish else {
             return Ok(());
         };
-        // Destinations keep one forwarding mark per source stream.
+        // A destination keeps only one forwarding mark (the last forwarded sequence) per source stream, so the two features
+        // cannot share it.
         if self.metadata.contains_key("mainstem.to") {
             return invalid("a stream cannot have both republish and mainstem.to");
         }

@@ -6,7 +6,7 @@ use mainstem_core::subject::{is_reserved, is_valid_filter, is_valid_literal, tok
 
 use crate::matching::matches;
 
-/// Bounds a template and its result, since a template can repeat a token.
+/// Maximum size of a template and of the subject that it produces, which can grow because a template may repeat a token.
 const MAX_SUBJECT_BYTES: usize = 16 * 1024;
 
 /// Error from compiling a transform, worded as in nats-server.
@@ -35,7 +35,8 @@ enum Part {
     Token(usize),
     /// All tokens from this position.
     Rest(usize),
-    /// A bucket count, and the tokens to hash. Without any, the whole subject is hashed.
+    /// A hash bucket number, given the bucket count and the positions of the tokens to hash. Without any positions, the whole
+    /// subject is hashed.
     Partition(u32, Vec<usize>),
     Random(u32),
     Split(usize, Box<str>),

@@ -142,7 +142,7 @@ fn first_firing(
                 .iter()
                 .any(|filter| collide(filter.as_bytes(), other))
     };
-    // The rollup of a wildcard would remove other subjects.
+    // Require a literal subject: a schedule rolls up its own subject, and with a wildcard that would remove other subjects.
     let Some(target) = value(block, TARGET).filter(|target| is_sibling(target) && is_literal(subject)) else {
         return Err(Error::api(400, 10190, "message schedules target is invalid"));
     };

@@ -7,7 +7,7 @@ use crate::config::StreamConfig;
 
 const MARKER_REASON: &str = "Nats-Marker-Reason";
 
-/// Copies the headers whose names pass the test.
+/// Starts a new header block with those headers of `block` whose names `is_kept` accepts.
 pub(super) fn retain(block: &[u8], is_kept: impl Fn(&[u8]) -> bool) -> Builder {
     let mut copy = b"NATS/1.0\r\n".to_vec();
     for (name, value) in lines(block).filter(|(name, _)| is_kept(name)) {

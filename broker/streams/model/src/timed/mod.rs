@@ -1,6 +1,7 @@
-//! The headers of per-message TTLs, subject delete markers and message schedules. Format 5.
+//! The headers of per-message TTLs, subject delete markers and message schedules. They require format version 5.
 //!
-//! Patterns and time zones are evaluated by the publisher's node and by the leader. `apply` sees only the resulting times.
+//! Patterns and time zones are evaluated by the publisher's node and by the leader. The state machine's `apply` sees only the
+//! resulting times.
 
 mod admit;
 mod cron;
@@ -81,14 +82,15 @@ impl StreamConfig {
     }
 }
 
-/// The properties of a record whose scheduling headers were validated and authorized. In any other record they are plain text.
+/// Scheduling instructions, stored in the properties of a record whose scheduling headers were validated and authorized. In a
+/// record without them, such headers have no effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Directive<'a> {
     /// Time of the first firing, or 0 if the message is not a schedule.
     pub due_ns: u64,
-    /// The message cancels the schedule named by its [`SCHEDULER`] header.
+    /// The message cancels the schedule named by its [`SCHEDULER_HEADER`].
     pub cancels: bool,
-    /// Empty if the publisher has no user name.
+    /// The publisher's user name, or empty if it has none.
     pub owner: &'a str,
 }
 
@@ -119,7 +121,8 @@ pub fn imported_properties(config: &StreamConfig, block: &[u8], now_ns: u64) -> 
     if !config.allow_msg_schedules || headers::value(block, SCHEDULE).is_none() {
         return Vec::new();
     }
-    // The leader reports and retries a schedule whose time zone is missing.
+    // If the pattern cannot be evaluated, as when its time zone is missing on this node, make the schedule due now. The leader
+    // then reports the problem and retries.
     let due_ns = Pattern::from_headers(block)
         .ok()
         .flatten()

@@ -107,7 +107,7 @@ impl Streams {
         Ok((start_seq, self.with_cluster_info(replica, info)?))
     }
 
-    /// Ends the pin, so that the next delivery pins a waiting client.
+    /// Releases a priority group's pinned client, so that the next delivery pins one of the waiting clients.
     #[crate::boxed]
     pub async fn unpin_consumer(
         &self,
@@ -141,7 +141,7 @@ impl Streams {
     }
 }
 
-/// A reset must not reach messages that the deliver policy excludes.
+/// Checks that resetting a consumer to `seq` would not deliver messages that its deliver policy excludes.
 async fn check_reset(
     replica: &Replica,
     stream: StreamId,

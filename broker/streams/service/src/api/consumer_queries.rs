@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::replica_manager::replica::Replica;
 use crate::types::{ConsumerInfo, Page};
 
-/// Maximum messages purged per entry, since the group does nothing else meanwhile.
+/// Maximum messages purged per log entry, since the group applies nothing else meanwhile.
 const PURGE_BATCH_SIZE: u64 = 2_048;
 
 impl Streams {

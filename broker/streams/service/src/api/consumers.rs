@@ -153,7 +153,7 @@ impl Streams {
         action: Action,
     ) -> Result<(), Error> {
         config.is_unnamed = before.is_unnamed;
-        // Only a pause request changes this.
+        // Keep the pause deadline: only a pause request changes it.
         config.pause_until_ns = before.pause_until_ns;
         // Repeating a request changes nothing, whichever user does it.
         if *before == config.clone().with_owner(before.owner()) {

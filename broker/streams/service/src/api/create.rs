@@ -87,7 +87,8 @@ impl Streams {
         config.validate(&self.stream_limits(account, config), pedantic)?;
         config.resolve_origins(&|name: &str| self.config(account, name), pedantic)?;
         if config.needs_format_5() && self.require_format_5().await?.is_none() {
-            // nats.py sets this on every bucket, and buckets must be creatable during an upgrade.
+            // Drop `allow_msg_ttl` instead of failing: nats.py sets it on every bucket, and buckets must be creatable during an
+            // upgrade.
             config.allow_msg_ttl = false;
             if config.needs_format_5() {
                 let reason = "these stream settings need data format 5: upgrade all nodes first";
@@ -182,7 +183,8 @@ impl Streams {
         }
     }
 
-    /// A stream that another node is still creating is in the metadata before its group has it, and would refuse writes.
+    /// Returns `stream` once its data group has created it. A stream that another node is still creating is in the metadata
+    /// before its group has it, and would refuse writes.
     async fn when_usable(&self, stream: StreamRef) -> Result<StreamRef, Error> {
         let id = stream.id();
         let is_new = |record: &Arc<StreamRecord>| {

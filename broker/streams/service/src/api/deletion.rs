@@ -11,7 +11,7 @@ use crate::handle::StreamRef;
 use crate::meta::{MetaCommand, StreamRecord};
 use crate::{Format5, Streams};
 
-/// Stream metadata with a value that is unique to each intent.
+/// Stream metadata key of a pending deletion. Its value is unique to each deletion intent.
 const INTENT_KEY: &str = "mainstem.deleting";
 
 /// A deletion that any later change to the stream's configuration cancels.

@@ -4,7 +4,7 @@ use crate::config::Storage;
 use crate::handle::StreamRef;
 use crate::{LeaderLocation, Streams};
 
-/// An epoch has 31 bits: the number of the stream's last move, then this many for its group's term.
+/// Low bits of the 31-bit epoch that hold the group's Raft term. The higher bits hold the ID of the stream's last move.
 const TERM_BITS: u32 = 20;
 const MAX_EPOCH: u64 = i32::MAX as u64;
 

@@ -16,7 +16,8 @@ use crate::{Format5, Streams, from_storage};
 const MAX_ACKS_PER_COMMAND: usize = 2048;
 
 impl Streams {
-    /// Creates a [hold](ConsumerConfig::hold) unless it exists.
+    /// Creates a [hold consumer](ConsumerConfig::for_holder), which retains messages until a mirror or source has copied them,
+    /// unless it exists.
     #[crate::boxed]
     pub async fn create_hold(
         &self,
@@ -72,7 +73,7 @@ impl Streams {
             let key = (id, progress.consumer);
             released = progress.delivered.stream;
             into_result(self.command(id, &Command::Progress(progress)).await?)?;
-            // The engine's copy of the position is stale now.
+            // Deactivate the consumer: the engine's in-memory copy of its position is stale now.
             replica.inbox.run(move |engine| engine.deactivate(key));
         }
         Ok(())

@@ -12,7 +12,8 @@ use crate::{Format5, Format6, Streams, from_storage};
 /// Target size of one submission. Its commands share a log entry, and reading any of them loads the whole entry.
 const PIECE_BYTES: usize = 60 << 10;
 
-/// Messages for one stream. Each must name its predecessor, as an `Import` or a `Link` does, because any of them can be refused.
+/// Messages to store in one stream. Each must name its predecessor, as an `Import` or a `ForwardingLink` does, so that none
+/// overtakes a message that was refused.
 pub struct StoreBatch {
     stream: StreamRef,
     pieces: Vec<Commands>,

@@ -99,7 +99,8 @@ impl Streams {
         described
     }
 
-    /// Passes a stream's configuration, or its deletion, to the frontends and to the log, which all streams share.
+    /// Passes a stream's configuration, or its deletion, to the frontends. Also enables compression of the shared log while any
+    /// file stream requests it.
     pub(crate) fn announce_config(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         self.events.stream_changed(stream, config);
         let mut compressed = self.compressed.lock();
@@ -242,7 +243,7 @@ impl Streams {
     pub async fn delete_if_present(&self, account: &str, name: &str, seq: u64) -> Result<bool, Error> {
         match self.delete_message(account, name, seq, false).await {
             Err(Error::SequenceNotFound { .. }) => Ok(false),
-            // A sequence below the first one.
+            // This error means that `seq` is below the stream's first sequence.
             Err(Error::DeleteFailed(reason)) if reason == Error::NoMessageFound.to_string() => Ok(false),
             removed => removed.map(|()| true),
         }

@@ -26,7 +26,7 @@ pub struct RosterNode {
     pub name: String,
     pub address: String,
     pub zone: Option<String>,
-    /// `None`: it is not a member, because it has no streams or is still joining.
+    /// `None` if the node is not a member, because it has no streams or is still joining.
     pub state: Option<NodeState>,
     pub is_connected: bool,
 }
@@ -93,7 +93,7 @@ impl Streams {
         nodes
     }
 
-    /// Changes whenever a definition does.
+    /// Returns a counter that changes whenever any stream's metadata record does.
     pub fn definitions_version(&self) -> u64 {
         self.meta.with(|catalog| catalog.version)
     }
@@ -159,7 +159,8 @@ impl Streams {
             .ok()?
     }
 
-    /// Visits the matching subjects of the local replica, in steps between which writes continue. A subject may come twice.
+    /// Visits the matching subjects of the local replica, in pages between which writes continue. A subject may be visited
+    /// twice.
     pub async fn visit_subjects(
         &self,
         account: &str,
@@ -178,7 +179,8 @@ impl Streams {
         }
     }
 
-    /// One step of [`visit_subjects`](Self::visit_subjects). The first takes no cursor, and the last returns none.
+    /// Reads one page for [`visit_subjects`](Self::visit_subjects). `from` is `None` for the first page, and the last page
+    /// returns no cursor.
     #[crate::boxed]
     pub async fn subject_page(
         &self,

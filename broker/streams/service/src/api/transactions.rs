@@ -56,6 +56,8 @@ impl Streams {
         }
     }
 
+    /// Returns the note that the last [compaction](Streams::compact) stored with the stream.
+    ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).
     pub fn compaction_note(&self, stream: &StreamRef) -> Result<Box<[u8]>, Error> {

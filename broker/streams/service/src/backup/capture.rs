@@ -30,9 +30,9 @@ const READ_BYTES: usize = 512 << 10;
 pub(super) struct Capture {
     replica: Arc<Replica>,
     export: Export,
-    /// Opened on first use, to keep the pause short.
+    /// A read-only state machine over the snapshot. It is opened on first use, to keep the pause of proposals short.
     machine: OnceLock<Result<Arc<GroupMachine>, Error>>,
-    /// Dropping it resumes proposals.
+    /// Keeps the group's proposals paused until it is dropped.
     pause: Mutex<Option<oneshot::Sender<()>>>,
 }
 
@@ -79,7 +79,7 @@ fn pause(replica: &Replica) -> oneshot::Sender<()> {
     resume
 }
 
-/// Waits for the entries that were proposed before the pause.
+/// Waits until the entries proposed before the pause are applied, then exports the group's state.
 async fn export_drained(replica: &Replica) -> Result<Export, BackupError> {
     loop {
         let metrics = replica.group.metrics();
@@ -115,7 +115,7 @@ impl Capture {
             .ok_or(Error::NotAvailable)
     }
 
-    /// Omits streams that the snapshot lacks.
+    /// Returns the state of each of these streams in the snapshot, omitting those that it lacks.
     pub(super) async fn describe(self: Arc<Self>, ids: Vec<u64>) -> Result<Response, BackupError> {
         self.on_reader(move |machine| {
             let mut response = Response::default();

@@ -37,7 +37,8 @@ pub struct Backup {
 }
 
 impl Backups {
-    /// Starts a backup of one stream, which is not paused for it. Also returns what the archive will hold.
+    /// Starts a backup of one stream, without pausing writes to it. Also returns the stream's configuration and state as
+    /// archived.
     #[crate::boxed]
     pub async fn backup_stream(
         &self,
@@ -93,7 +94,7 @@ impl Backups {
             groups.retain(|group| self.replicas.knows(*group));
             self.meta
                 .with(|catalog| groups.extend(catalog.all().map(|record| record.group)));
-            // A rehearsal finds unavailable groups before any is paused, and writes out most dirty rows.
+            // A trial snapshot without pausing finds unavailable groups before any is paused, and writes out most dirty rows.
             let rehearsals = groups
                 .difference(&skipped)
                 .map(|group| backup.rehearse(*group))
@@ -163,7 +164,7 @@ impl Backup {
         })
     }
 
-    /// Returns the node that holds the snapshot.
+    /// Has the group's leader take a snapshot, pausing proposals if `pauses` is set. Returns the node that holds the snapshot.
     async fn capture(&self, group: u32, pauses: bool) -> Result<u64, BackupError> {
         let streams = &self.operation.streams;
         let _ = tokio::time::timeout(RETRY_DELAY * 10, streams.replicas.wait_for_leader(group)).await;
@@ -253,7 +254,8 @@ impl Backup {
         Ok(())
     }
 
-    /// The next bytes of the archive, possibly none yet; `None` after its end. Fails before a message that `reader` is denied.
+    /// Returns the next bytes of the archive, which may be empty, or `None` after its end. Fails on reaching a message that
+    /// `reader` may not read.
     #[crate::boxed]
     pub async fn read(&mut self, reader: &Reader) -> Result<Option<Vec<u8>>, BackupError> {
         let (Some(record), Some(encoder)) = (self.remaining.front(), &mut self.encoder) else {

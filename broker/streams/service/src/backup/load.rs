@@ -18,7 +18,7 @@ use crate::metadata::replication::is_managed;
 use mainstem_streams_state::backup::BackupError;
 
 const PROPOSAL_BYTES: usize = 256 << 10;
-/// Sequences that one proposal may skip; each 4,096 of them cost a row.
+/// Maximum deleted sequences that one proposal may skip. Every 4,096 of them cost a row in the state store.
 const PROPOSAL_GAP: u64 = 1 << 24;
 /// Bounds on what a client's archive may cost beyond its messages, which count against the account's quota.
 const MAX_GAP: u64 = 1 << 34;
@@ -27,16 +27,18 @@ const MAX_ID_BUCKETS: usize = 256;
 const MAX_MARKS: usize = 100_000;
 const MAX_EXEMPT_HOLDS: usize = 1024;
 const MAX_BATCH_MESSAGES: u32 = 1 << 24;
-/// A stream's last timestamp advances the clock of its group, which other accounts share.
+/// Maximum lead of an archived timestamp over this node's clock. A stream's last timestamp advances the clock of its group,
+/// which other accounts share.
 const MAX_CLOCK_SKEW_NS: u64 = 10_000_000_000;
 
 /// The permission checks for the client that runs a restore.
 pub trait Permissions: Sync {
-    /// For a cluster restore.
+    /// Whether the client may restore this account's streams. Checked in a cluster restore.
     fn allows_account(&self, account: &str) -> bool;
-    /// For a single stream.
+    /// Whether the client may store this message. Checked when restoring a single stream.
     fn allows_message(&self, subject: &[u8], headers: &[u8]) -> bool;
-    /// For a single stream: the configuration to store, or `None` if it is denied.
+    /// Returns the consumer configuration to store, or `None` if the client may not create the consumer. Checked when restoring
+    /// a single stream.
     fn admit_consumer(&self, config: ConsumerConfig) -> Option<ConsumerConfig>;
 }
 
@@ -108,7 +110,7 @@ impl Loader {
         self.flush_if_full().await
     }
 
-    /// Returns whether the stream is complete.
+    /// Validates one archived step and queues it for the stream's group. Returns whether the stream is complete.
     pub(super) async fn step(
         &mut self,
         mut step: Step,
@@ -128,7 +130,8 @@ impl Loader {
                 self.last_seq = *first_seq - 1;
             }
             Step::Skip { up_to } => self.skip_to(*up_to).await?,
-            // The original stream has republished these, and nothing proves that they were ever stored.
+            // Skip the republish outbox: the original stream has republished these messages, and nothing proves that they were
+            // ever stored.
             Step::Outbox { .. } if self.original.is_some() => return Ok(false),
             Step::MsgIds { bucket, .. } => {
                 self.check_time(*bucket)?;
@@ -168,7 +171,7 @@ impl Loader {
             Step::Verify { summary, .. } => return self.complete(summary.clone()).await.map(|()| true),
             _ => {}
         }
-        // A few bytes can remove thousands of messages.
+        // Count a deletion step toward the proposal's size limit, because a few bytes of it can remove thousands of messages.
         self.batch_gap += if matches!(step, Step::Deleted { .. }) {
             PROPOSAL_GAP / 64
         } else {
@@ -233,7 +236,8 @@ impl Loader {
             row.config
                 .validate(config, &self.streams.consumer_limits(account), false)?;
             if row.config.holder().is_some() {
-                // A hold has no client, so it would expire under the default of the stream.
+                // A mirror's or source's hold consumer has no client, so the stream's default inactive threshold would delete
+                // it.
                 row.config.inactive_threshold_ns = 0;
             }
             row.config = permissions
@@ -343,7 +347,8 @@ impl Loader {
         }
     }
 
-    /// Includes the bytes loaded so far, because a stream counts towards usage only once it is complete.
+    /// Checks the account's and the node's storage limits. Includes the bytes loaded so far, because a stream counts towards
+    /// usage only once it is complete.
     fn check_quota(&self) -> Result<(), Error> {
         let (registry, storage) = (&self.streams.registry, self.placed.config.storage);
         if registry
@@ -357,7 +362,8 @@ impl Loader {
             .ok_or(Error::InsufficientResources)
     }
 
-    /// One entry at a time: a later one that overtook a failed one would turn its messages into a gap.
+    /// Proposes the batch and waits for its outcomes. Only one is in flight at a time: a later batch that overtook a failed one
+    /// would turn its messages into a gap.
     #[crate::boxed]
     async fn propose(&mut self) -> Result<Vec<Outcome>, BackupError> {
         let batch = std::mem::take(&mut self.batch);

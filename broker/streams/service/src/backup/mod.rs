@@ -33,7 +33,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Starts backups and restores, and serves this node's part in those that other nodes coordinate.
 pub struct Backups {
-    /// The owner of this struct.
+    /// The stream service, which owns this struct.
     service: Weak<Streams>,
     meta: Arc<MetaMachine>,
     replicas: Arc<Replicas>,
@@ -41,7 +41,8 @@ pub struct Backups {
     running: Mutex<HashSet<u64>>,
     /// Snapshots that this node holds for coordinators, by group.
     captures: Mutex<HashMap<OperationId, HashMap<u32, Arc<capture::Capture>>>>,
-    /// Frontends may have cached state by stream ID, which a cluster restore would reuse.
+    /// Whether this node has served a queue, topic or internal stream since it started. If so, frontends may have cached state
+    /// by stream ID, which a cluster restore would reuse.
     has_served_managed: AtomicBool,
 }
 
@@ -57,7 +58,7 @@ impl Backups {
         }
     }
 
-    /// Fails only while the service is being dropped.
+    /// Returns the stream service. Fails only while it is being dropped.
     fn service(&self) -> Result<Arc<Streams>, Error> {
         self.service.upgrade().ok_or(Error::NotAvailable)
     }

@@ -39,7 +39,7 @@ struct Staging {
     /// The account and configuration of a single stream; `None` for a cluster.
     target: Option<(Arc<str>, Arc<StreamConfig>)>,
     original: Option<Arc<StreamConfig>>,
-    /// The move number under which the streams arrive.
+    /// The move ID of the commands that load the streams. A restore uses the same commands as a move between groups.
     number: u64,
     staged: Vec<Arc<StreamRecord>>,
     loaded: usize,
@@ -251,7 +251,7 @@ impl Staging {
                     next_id: header.next_stream_id,
                 })
                 .await?;
-            // A leader that is unavailable now removes its share later.
+            // A group whose leader is unavailable now removes its leftover data later, during reconciliation.
             let _ = streams.backups.remove_unpublished(&earlier).await;
             Ok::<_, Error>(number)
         })
@@ -377,7 +377,7 @@ impl Staging {
         retry(|| streams.barrier()).await.map_err(|_| {
             BackupError::failed("the cluster lost its quorum: check whether the streams exist")
         })?;
-        // A repeated command is refused although the first one succeeded.
+        // A retried command is refused if its first attempt succeeded, so check the metadata before reporting the error.
         if !streams.meta.with(|catalog| {
             catalog
                 .get(first.id)

@@ -87,7 +87,8 @@ impl Controller {
         convergence.step()
     }
 
-    /// Must follow a metadata read barrier: acting on a stale record would undo a newer change.
+    /// Takes one membership step for a group. Must follow a metadata read barrier: acting on a stale record would undo a newer
+    /// change.
     async fn converge_group(&self, replica: &Replica) {
         let number = replica.number();
         let record = self.meta.with_members(|members| members.group(number).cloned());
@@ -101,7 +102,7 @@ impl Controller {
         }
     }
 
-    /// Records a memory group's current members as its founders. The group is bootstrapped again after all its voters have
+    /// Records a memory group's current members as its initial voters. The group is bootstrapped again after all its voters have
     /// restarted, and they may differ from the original ones.
     async fn record_founders(&self, record: &GroupRecord, members: &Membership) {
         if !has_stale_founders(record, members) {

@@ -61,7 +61,7 @@ const JOIN_PERIOD: Duration = Duration::from_secs(10);
 /// Manages the cluster's membership, the placement of replicas and streams, and the balance of leaders. Every node runs one; only the
 /// one on the metadata leader reassigns groups.
 pub struct Controller {
-    /// The owner of this controller.
+    /// The stream service, which owns this controller.
     service: Weak<Streams>,
     meta: Arc<MetaMachine>,
     meta_group: Arc<Group>,
@@ -70,7 +70,7 @@ pub struct Controller {
     /// `None` on a standalone node.
     peers: Option<Arc<Peers>>,
     pub(crate) pending: PendingPlacements,
-    /// Groups whose leadership is pinned after a requested transfer.
+    /// Groups whose leadership was transferred on request. Leader balancing leaves them alone while they are pinned.
     held: PinnedLeaders,
     began: Instant,
     /// Peers know of a later start of this node than its data directory records.
@@ -136,7 +136,7 @@ impl Controller {
         }
     }
 
-    /// Fails only while the service is being dropped.
+    /// Returns the stream service. Fails only while it is being dropped.
     fn service(&self) -> Result<Arc<Streams>, Error> {
         self.service.upgrade().ok_or(Error::NotAvailable)
     }

@@ -326,8 +326,8 @@ fn is_only_on(members: &Members, group: &GroupRecord, id: u64, survey: &ClusterS
         && !survey.reports.contains_key(&group.id)
 }
 
-/// Whether a single-replica group was left unfinished while moving off its founder `id`: the assigned node is connected, but
-/// never became the leader.
+/// Whether a single-replica group was left unfinished while moving off node `id`, its initial voter: the assigned node is
+/// connected, but never became the leader.
 fn is_stranded(group: &GroupRecord, id: u64, survey: &ClusterSurvey) -> bool {
     let was_founded_there = group.members.len() == 1 && group.initial_voters.contains(&id);
     was_founded_there && group.members.is_subset(&survey.connected) && !survey.reports.contains_key(&group.id)

@@ -33,7 +33,7 @@ const MOVE_COOLDOWN: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(crate) struct PendingPlacements(Mutex<BTreeMap<u32, i64>>);
 
-/// Counts as a stream of its group until it is dropped.
+/// Counts a stream that is being created toward its group's load, until dropped.
 pub(crate) struct Reservation<'a>(&'a PendingPlacements, u32);
 
 impl PendingPlacements {
@@ -115,7 +115,7 @@ pub(crate) fn replicas(config: &StreamConfig) -> usize {
 }
 
 /// Picks the fitting group with the fewest offline or departing members, then with the fewest streams. A stream that wants a
-/// dedicated group gets an empty one, but never the first group of its member set.
+/// dedicated group gets an empty one, but never the first group on those nodes, which is left for shared use.
 fn best_group(
     members: &Members,
     catalog: &StreamCatalog,

@@ -280,7 +280,7 @@ impl Controller {
 }
 
 /// Returns the nodes that may bootstrap the group once its members are `to`. A returning member is excluded: it has discarded
-/// its replica, and would bootstrap a second instance. A memory group's leader maintains its founders itself.
+/// its replica, and would bootstrap a second instance. A memory group's leader maintains its initial voters itself.
 fn founders(from: &GroupRecord, to: &BTreeSet<u64>) -> BTreeSet<u64> {
     let is_returning = |id: &u64| to.contains(id) && !from.members.contains(id);
     let may_bootstrap = |id: &&u64| from.durability == Durability::Memory || !is_returning(id);

@@ -26,7 +26,7 @@ pub(crate) enum MembershipStep {
     Drop(BTreeSet<u64>),
 }
 
-/// Which nodes are connected and caught up, as the leader sees it.
+/// Tells which nodes are connected and caught up, as the leader sees it.
 pub(crate) struct MemberHealth<C, N> {
     pub(crate) own: u64,
     pub(crate) is_connected: C,

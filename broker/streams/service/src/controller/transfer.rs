@@ -16,7 +16,7 @@ use crate::replica_manager::replica::META;
 /// Time for which leader balancing leaves a group alone after a requested transfer.
 const PIN_DURATION: Duration = Duration::from_secs(60);
 
-/// Timeout for notifying a member of that pin.
+/// Timeout for asking a member to exempt the group from leader balancing after a requested transfer.
 const PIN_NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Constraints on the new leader in a transfer. Empty fields match any node.

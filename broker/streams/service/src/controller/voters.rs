@@ -98,7 +98,8 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> VoterPlanner<'_, C, N> {
         }
     }
 
-    /// Exchanges voters, or keeps only three, if that spreads them better. The leader and current voters are preferred.
+    /// Exchanges voters, or keeps only three, if that spreads them better over zones. The leader and current voters are
+    /// preferred.
     fn across_zones(&self, voters: BTreeSet<u64>) -> BTreeSet<u64> {
         let (nodes, health) = (self.nodes, &self.health);
         if !nodes.all_have_zones() || nodes.zone_excess(&voters) == 0 {

@@ -188,7 +188,8 @@ impl ConsumerEngine {
             return;
         };
         consumer.last_used_ns = self.now_ns;
-        // Queue messages are requeued in any order, so the ack floor cannot identify a stale nak for them.
+        // Queue messages are requeued in any order, so for them a sequence below the ack floor does not mean that the nak is
+        // stale.
         let is_below = consumer.owners.is_none() && ack.consumer_seq <= consumer.ack_floor.consumer;
         if is_below || consumer.pending.get(ack.stream_seq).is_none() {
             return;

@@ -214,7 +214,7 @@ pub(super) fn restore(
         consumer.priorities = Some(Box::default());
     }
     if consumer.priorities.is_some() && consumer.reserved <= consumer.delivered.stream {
-        // No reservation is outstanding, so the previous leader's deliveries are known exactly.
+        // No reservation of future deliveries is outstanding, so the previous leader's deliveries are known exactly.
         consumer.maybe_delivered_seq = 0;
     }
     restore_initial_messages(view, &mut consumer)?;

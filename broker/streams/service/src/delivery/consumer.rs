@@ -76,9 +76,10 @@ pub(super) struct Consumer {
     pub(super) is_ready: bool,
     /// Whether a reader thread is loading data for the consumer.
     pub(super) is_reading: bool,
-    /// A batch that a reader thread has just decompressed for the consumer, with its entry index and ordinal.
+    /// A compressed Kafka batch that a reader thread has just decompressed for the consumer, with the batch's log entry index
+    /// and its position in that entry.
     pub(super) unpacked: Option<Box<((u64, u32), crate::unpack::Unpacked)>>,
-    /// Index of the log entry that held the last message of the previous slice.
+    /// Index of the log entry that held the last message of the previous delivery batch.
     pub(super) last_index: u64,
     /// Cache misses so far in the lookup of the next messages.
     pub(super) misses: Option<Box<MissHistory>>,
@@ -136,7 +137,7 @@ impl InfoRequest {
 }
 
 impl ProgressDelta {
-    /// Whether the progress must be proposed immediately.
+    /// Whether the progress must be proposed immediately, instead of with the next periodic proposal.
     pub(super) fn is_urgent(&self) -> bool {
         !self.acked.is_empty()
             || !self.deleted.is_empty()

@@ -23,10 +23,11 @@ const MAX_CHECKS_PER_SCAN: usize = 256;
 
 /// Slack for commit latency, so that a message with a very short TTL still reaches a reader that was waiting for it.
 const EXPIRY_SLACK_NS: u64 = 50_000_000;
-/// Time for which the commit and delivery of a message do not expire it, if a consumer had capacity when it was published.
+/// Age below which a message does not expire while it is being committed and delivered, if a consumer had capacity when it was
+/// published.
 const COMMIT_GRACE_NS: u64 = 5_000_000_000;
-/// A reader with at least this window pulls again as soon as its request is filled, so its demand is assumed to last for
-/// `REFILL_NS`.
+/// Minimum credit, in messages, at which a client is assumed to pull again as soon as its request is filled. Its demand is then
+/// assumed to last for `REFILL_NS` more.
 const WIDE_WINDOW: u64 = 128;
 const REFILL_NS: u64 = 500_000_000;
 
@@ -48,7 +49,7 @@ pub(super) struct DeadLetterState {
     pub(super) padding: Padding,
     /// Wall-clock time since which consumers have had capacity without interruption.
     demand_since_ns: u64,
-    /// The last request had a wide window.
+    /// The last pull request had a credit of at least `WIDE_WINDOW`, so another is expected as soon as it is filled.
     expects_refill: bool,
     /// Monotonic time until which the queue counts as used, and whether it had readers at the last check.
     pub(super) last_use: (u64, bool),
@@ -64,7 +65,8 @@ pub(super) struct DeadMessage {
     pub(super) reply: Option<Bytes>,
 }
 
-/// Sizes of messages that may still be in the stream but are not ready. Tracked only for queues with a byte limit.
+/// Sizes of the messages that may still be in the stream but are not ready for delivery, because they are delivered, settled or
+/// dead. Tracked only for queues with a byte limit.
 #[derive(Debug, Default)]
 struct UnreadySizes {
     /// Each message's size, and whether it is currently unready.
@@ -273,7 +275,8 @@ pub(super) fn scan_head(
             });
             return Ok(HeadScan::Alive);
         }
-        // Wait for claims first, so that the previous leader's dead letters keep their place in the order.
+        // Defer dead-lettering while too many messages await it, or until owners have claimed the previous leader's deliveries,
+        // so that that leader's dead letters keep their place in the order.
         if policy.has_dead_letter_target && (awaits_claims || dead.waiting.len() >= MAX_AWAITING_DEAD_LETTER)
         {
             // A message that is only in excess, not expired, stays deliverable while it cannot be dead-lettered.

@@ -18,9 +18,9 @@ use crate::proposer::ProposalQueue;
 use crate::readers::Readers;
 use crate::timed::SECOND_NS;
 
-/// Maximum streams per group that run a round at the same time.
+/// Maximum streams per group whose due deadlines are being planned and proposed at the same time.
 const MAX_CONCURRENT_ROUNDS: usize = 32;
-/// Pause between two rounds of a stream without a backlog, so that deadlines share log entries.
+/// Pause between two rounds of deadline processing for a stream without a backlog, so that deadlines share log entries.
 const ROUND_INTERVAL_NS: u64 = 50_000_000;
 const RETRY_NS: u64 = SECOND_NS;
 /// Maximum timer duration. Timers use the monotonic clock, so a jump of the wall clock is noticed only when one fires.
@@ -50,7 +50,7 @@ impl ConsumerEngine {
             .set_no_later(Timer::Deadline(id), self.now_ns + wait_ns);
     }
 
-    /// Starts a round if something is due, and otherwise sets the timer.
+    /// Starts a round of expiries and schedule firings if one of the stream's deadlines is due, and otherwise sets the timer.
     pub(super) fn check_deadlines(&mut self, id: StreamId) {
         if self.deadline_rounds.streams.contains(&id) {
             return;

@@ -22,7 +22,7 @@ impl ConsumerEngine {
         key: ConsumerKey,
     ) -> oneshot::Receiver<Option<ConsumerInfo>> {
         self.activate(key);
-        // It may already have been active without a reservation.
+        // Reserve its first deliveries here too: the consumer may already have been active without a reservation.
         self.reserve_ahead(key);
         self.touch_queue(key);
         let wall_ns = self.parts.clock.wall_ns();

@@ -59,9 +59,9 @@ pub(super) struct Owners {
     next_check_ns: u64,
     /// Deadline for claiming a previous leader's deliveries.
     claims_end_ns: Option<u64>,
-    /// The highest stream sequence that was sent, and its inbox.
+    /// The highest stream sequence that was delivered, and the inbox that received it.
     highest: (u64, Bytes),
-    /// The highest that was sent to any other inbox.
+    /// The highest stream sequence delivered to any inbox other than the one in `highest_sent`.
     highest_elsewhere: u64,
 }
 
@@ -110,7 +110,7 @@ impl Owners {
         }
     }
 
-    /// A reader's remaining credit: its window minus the deliveries in flight to it.
+    /// A client's remaining credit: the credit in its `window`, minus the deliveries that are still in flight to its `inbox`.
     pub(super) fn credit_of(&self, inbox: &Bytes, window: Window) -> u64 {
         let held = self.by_inbox.get(inbox).into_iter().flatten();
         let in_flight = held
@@ -191,7 +191,7 @@ impl Owners {
         self.claims_end_ns.is_some()
     }
 
-    /// Whether a later message went to another consumer than this message's owner.
+    /// Whether a later message was delivered to a different inbox than the owner of this one.
     fn is_overtaken(&self, seq: u64) -> bool {
         match self.by_seq.get(&seq) {
             Some(owner) if owner.inbox == self.highest.1 => self.highest_elsewhere > seq,
@@ -352,7 +352,8 @@ impl ConsumerEngine {
         }
         self.defer_redelivery(key, seq, 0);
         self.requeue(key, seq);
-        // Only a redelivery may reach a consumer after a later message.
+        // Mark the message as redelivered if a later one went to another client, because only a redelivery may arrive out of
+        // order.
         if is_overtaken && let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.pending.count_at_least_once(seq);
         }
@@ -371,7 +372,8 @@ impl ConsumerEngine {
             } = consumer.owners.as_ref()?.by_seq.get(&ack.stream_seq)?;
             let unacked = consumer.pending.get(ack.stream_seq)?;
             Some(match &ack.reply {
-                // The other client has long had it, so no delivery can follow the confirmation.
+                // Accept the ack: the other client claimed the message long ago, so no delivery of it can arrive after this ack
+                // is confirmed.
                 Some(_)
                     if ack.kind == AckKind::Ack
                         && *is_claimed

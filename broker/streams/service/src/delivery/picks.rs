@@ -27,7 +27,7 @@ pub(super) struct Pick {
     pub(super) pending: u64,
 }
 
-/// The reason that a slice contains no more messages.
+/// The reason that a delivery batch (slice) contains no more messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StopReason {
     /// No more messages are available.
@@ -42,7 +42,7 @@ pub(super) enum StopReason {
     NeedsRead,
 }
 
-/// The messages selected for a consumer's next slice.
+/// The messages selected for a consumer's next delivery batch (slice).
 #[derive(Debug)]
 pub(super) struct Picks {
     pub(super) list: Vec<Pick>,

@@ -89,7 +89,7 @@ impl Planner {
         }
         let headers = &timed::marker_headers(marker_ttl_s);
         for &seq in &due.expired {
-            // Only `apply` knows whether the subject becomes empty, so each message gets a marker.
+            // Only `apply` knows whether expiry leaves the subject empty, so a delete marker is prepared for every message.
             let loaded = if marker_ttl_s > 0 {
                 self.load(|view| view.position(id, seq))?
             } else {

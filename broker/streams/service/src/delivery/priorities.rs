@@ -40,7 +40,7 @@ pub(super) struct Backlog {
     pub(super) selector: Option<Selector>,
     /// For each priority, the sequence below which no message is ready for these readers. Empty if unknown.
     next_seqs: Vec<u64>,
-    /// Messages of the last slice that these readers skipped.
+    /// Sequences that these readers skipped in the last delivery batch (slice).
     declined: BTreeSet<u64>,
 }
 

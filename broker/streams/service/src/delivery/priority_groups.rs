@@ -1,6 +1,7 @@
 //! Priority groups: choosing which waiting pull request gets the next message.
 //!
-//! A pin is not replicated. After a failover or a stream move, its client gets status 423 and competes again.
+//! The choice of a pinned client is not replicated. After a failover or a stream move, that client gets status 423 and competes
+//! again.
 
 use std::sync::Arc;
 

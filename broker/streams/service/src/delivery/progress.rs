@@ -24,8 +24,8 @@ const LAZY_PROPOSAL_DELAY_NS: u64 = 250_000_000;
 /// Time for which proposals and the affected consumers' deliveries pause after a failed proposal.
 const RETRY_DELAY_NS: u64 = 250_000_000;
 
-/// Maximum acks, and claims, per consumer that are forwarded to the next leader. The rest are lost, and their messages are
-/// redelivered.
+/// Maximum acks per consumer that are forwarded to the next leader, and likewise readers' claims to unacknowledged messages. The
+/// rest are lost, and their messages are redelivered.
 const MAX_FORWARDED_ACKS: usize = 65_536;
 
 /// The progress proposal in flight.
@@ -220,7 +220,7 @@ impl ConsumerEngine {
                 continue;
             }
             if let Some(consumer) = self.consumers.get_mut(&key) {
-                // Do not restore a reservation that was released in the meantime; none of it was delivered.
+                // Do not restore a sequence reservation that was released in the meantime; none of its messages were delivered.
                 let reserved = delta.reserve.min(consumer.requested_reservation);
                 consumer.reserved = consumer.reserved.max(reserved);
                 self.make_ready(key);

@@ -144,7 +144,8 @@ impl ConsumerEngine {
 }
 
 impl Consumer {
-    /// Queues a pull request. A reader with a window has only one, into which further requests are merged.
+    /// Queues a pull request. A queue reader with a prefetch window has only one waiting request, into which further ones are
+    /// merged.
     fn admit(&mut self, mut request: WaitingPull) {
         if let (Some(owners), Some((window, _))) = (&self.owners, request.window) {
             let credit = owners.credit_of(&request.to.subject, window);
@@ -162,7 +163,7 @@ impl Consumer {
             }
         }
         if self.owners.is_some() && request.no_wait {
-            // A get may be repeated while it waits, and never becomes the single active consumer.
+            // A repeated single-message get replaces the waiting one, and never becomes the single active consumer.
             self.waiting
                 .requests
                 .retain(|queued| queued.to.subject != request.to.subject);

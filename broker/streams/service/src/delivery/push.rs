@@ -13,7 +13,8 @@ const MAX_WINDOW_BYTES: u64 = 32 << 20;
 /// Initial flow control window. Each response doubles it.
 const INITIAL_WINDOW_BYTES: u64 = MAX_WINDOW_BYTES / 16;
 
-/// Interest checks back off from this interval to one of the next two: without a subscriber, and with one.
+/// First interval between checks for a subscriber. It doubles up to `IDLE_CHECK_INTERVAL_NS` without a subscriber, or
+/// `ACTIVE_CHECK_INTERVAL_NS` with one.
 const INITIAL_CHECK_INTERVAL_NS: u64 = 2_000_000;
 const IDLE_CHECK_INTERVAL_NS: u64 = 20_000_000;
 const ACTIVE_CHECK_INTERVAL_NS: u64 = 250_000_000;
@@ -28,7 +29,7 @@ pub(super) struct Push {
     /// Whether the deliver subject has a subscriber.
     pub(super) active: bool,
     is_denied: bool,
-    /// See [`StreamEvents::authorize_push`].
+    /// Read permissions of the deliver subject's subscribers, from [`StreamEvents::authorize_push`].
     readers: Vec<Reader>,
     /// The subject of the next message, if one of `readers` may not read it.
     denied_subject: Option<Box<[u8]>>,

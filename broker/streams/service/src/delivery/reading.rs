@@ -17,7 +17,7 @@ use crate::unpack::Unpacked;
 /// Maximum concurrent reads per engine. With more, a single-message get would wait behind all of them.
 const MAX_CONCURRENT_READS: usize = 8;
 
-/// Time budget for reading a slice. After it, the messages read so far are delivered.
+/// Time budget for reading one delivery batch (slice) from disk. After it, the messages read so far are delivered.
 const READ_BUDGET_NS: u64 = 5_000_000;
 
 /// Bytes prefetched for a sequential consumer while its current slice is delivered.

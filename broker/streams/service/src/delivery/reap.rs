@@ -20,7 +20,7 @@ use crate::machine::{CacheMiss, Padding, View};
 use crate::types::Ack;
 use crate::unpack::{EntryRecord, Unpacked, find};
 
-/// Maximum dead letters in flight per queue. The next constant is their approximate maximum size.
+/// Maximum dead letters in flight per queue. `MAX_DEAD_LETTER_BYTES` approximately limits their total size.
 const MAX_DEAD_LETTERS_IN_FLIGHT: usize = 256;
 const MAX_DEAD_LETTER_BYTES: u64 = 1 << 20;
 

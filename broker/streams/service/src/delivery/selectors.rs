@@ -28,7 +28,7 @@ struct RequestGroup {
     inbox: Option<Bytes>,
     selector: Option<Selector>,
     effective_priority: i64,
-    /// Index of the first of them among the consumer's waiting requests.
+    /// Index of the group's first request among the consumer's waiting requests.
     index: usize,
 }
 
@@ -67,7 +67,8 @@ impl RequestGroup {
         others
     }
 
-    /// Undoes [`begin`](Self::begin). If `was_used`, the group's remaining requests move behind the others of equal priority.
+    /// Undoes [`isolate`](Self::isolate). If `was_used`, the group's remaining requests move behind the others of equal
+    /// priority.
     fn end(&self, consumer: &mut Consumer, others: VecDeque<WaitingPull>, was_used: bool) {
         self.swap_backlogs(consumer);
         let waiting = &mut consumer.waiting;

@@ -54,7 +54,8 @@ impl ConsumerEngine {
         if consumer.is_paused || consumer.reset.is_some() {
             return false;
         }
-        // Wait for claims: a previous leader's unclaimed deliveries must be redelivered before newer messages.
+        // Wait until readers have claimed the messages that a previous leader delivered to them: unclaimed ones must be
+        // redelivered before newer messages.
         if consumer.is_reading || consumer.awaits_claims() || consumer.pace.not_before_ns > self.now_ns {
             return false;
         }
@@ -114,7 +115,8 @@ impl ConsumerEngine {
     /// Handles exhausted and deleted messages after a slice, extends the reservation, and schedules the next slice.
     fn finish_slice(&mut self, key: ConsumerKey, picks: &Picks) {
         for &(seq, count) in &picks.exhausted {
-            // The message was exhausted by a previous leader's possible delivery, so no delivery advances the consumer past it.
+            // A previous leader may already have used the message's last allowed delivery, so advance past it without delivering
+            // it.
             if let Some(consumer) = self.consumers.get_mut(&key)
                 && consumer.pending.get(seq).is_none()
             {

@@ -33,8 +33,8 @@ pub(super) struct WaitingPull {
     pub(super) heartbeat_ns: u64,
     /// Monotonic time of the next heartbeat; `None` if none were requested.
     pub(super) next_heartbeat_ns: Option<u64>,
-    /// A queue reader's window, with a hash of its inbox. The hash speeds up the search for this request that each further pull
-    /// makes.
+    /// A queue reader's prefetch window, and a hash of its inbox that speeds up finding this request when the reader pulls
+    /// again.
     pub(super) window: Option<(Window, u64)>,
 }
 

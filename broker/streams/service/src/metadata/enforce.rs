@@ -22,8 +22,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) const ROUTE_STREAMS: [&str; 3] = [reserved::EXCHANGES, reserved::MQTT_SESSIONS, reserved::SCHEMAS];
 
 impl Streams {
-    /// Tells the other nodes of a stream's configuration, and enforces subjects that may be new. An account without
-    /// [`ROUTE_STREAMS`] need not wait: only its JetStream publishes rely on a lease, and those need their stream to be known.
+    /// Notifies the other nodes of a stream's configuration and, if its subjects may be new, waits until they apply everywhere.
+    /// An account without [`ROUTE_STREAMS`] skips that wait: only its JetStream publishes rely on a route lease, and those need
+    /// their stream to be known anyway.
     pub(crate) async fn propagate_subjects(&self, record: &StreamRecord, are_new: bool) {
         let since = Instant::now();
         self.propagate(record.id).await;

@@ -28,10 +28,8 @@ pub(crate) struct FormatState {
 }
 
 impl Streams {
-    /// Activates format version 2 if necessary. `None`: some node is not known to support it.
-    ///
-    /// # Errors
-    /// The metadata group is unavailable.
+    /// Activates format version 2 if necessary, and returns proof that it is active. `None`: some node is not known to support
+    /// it.
     pub async fn require_format_2(&self) -> Result<Option<Format2>, Error> {
         self.require_format().await
     }
@@ -51,7 +49,8 @@ impl Streams {
         self.require_format().await
     }
 
-    /// Never waits: if version 2 is not active, activation starts in the background. Call it on a runtime.
+    /// Returns proof that format version 2 is active, without waiting. If it is not, starts activation in the background, so it
+    /// needs a Tokio runtime.
     pub fn try_format_2(self: &Arc<Self>) -> Option<Format2> {
         self.try_format()
     }
@@ -103,7 +102,7 @@ impl Streams {
             if self.has_peer_below(version) {
                 return Ok(false);
             }
-            // Another node may have raised it, or have joined.
+            // Another node may have activated the version, or a new node may have joined.
             self.refresh().await?;
         }
         if self.load_format_version() < version {

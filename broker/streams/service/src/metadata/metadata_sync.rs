@@ -93,7 +93,8 @@ impl Streams {
         self.sync_streams(|| self.meta.take_changed());
     }
 
-    /// Consumers start only when all of the streams are registered: they may dead-letter to each other.
+    /// Updates the registry entries of the `changed` streams. Consumers start only once all are registered, since the streams
+    /// may dead-letter to each other.
     pub(crate) fn sync_streams(&self, changed: impl FnOnce() -> BTreeSet<StreamId>) {
         // Serialized, so that a call that finds no changes returns only after a concurrent call has applied them.
         let _guard = self.metadata_sync_lock.lock();

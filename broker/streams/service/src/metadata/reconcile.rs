@@ -92,7 +92,7 @@ impl Streams {
 
     async fn remove_orphans(&self, replica: &Replica, stored: Vec<StreamId>) {
         self.backups.discard_abandoned_restores(replica.number()).await;
-        // A restore can reuse an ID, but not with the same move number.
+        // Remember each stream's move ID: a restore can reuse the stream ID, but not with the same move ID.
         let numbers: HashMap<_, _> = replica.machine.with(|view| {
             let stored = stored.iter().filter_map(|id| view.stream(*id));
             stored

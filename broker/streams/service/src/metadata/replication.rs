@@ -13,12 +13,12 @@ use crate::kind::TOPIC_KEY;
 use crate::meta::{Members, MetaCommand, StreamRecord};
 use crate::replica_manager::replica::META;
 
-/// Replicas of the streams that frontends create.
+/// Default replica count of the streams that frontends create.
 pub(crate) const REPLICAS: i32 = 3;
 
-/// Metadata key of the wanted count, present only if it differs from [`implied`].
+/// Stream metadata key of the wanted replica count, present only if it differs from [`implied_replicas`].
 const WANTED_KEY: &str = "mainstem.replicas";
-/// Name prefixes of queues and internal streams. Earlier releases recorded no wanted count for them.
+/// Name prefixes of queues and internal streams. Earlier releases recorded no wanted replica count for them.
 const MANAGED: [&str; 6] = [
     reserved::QUEUE_PREFIX,
     reserved::MQTT_PREFIX,
@@ -27,7 +27,8 @@ const MANAGED: [&str; 6] = [
     reserved::POLICIES,
     reserved::MAINSTEM_PREFIX,
 ];
-/// Replicas of the [`ROUTE_STREAMS`] if there are enough nodes: they must survive whatever any stream of their account does.
+/// Replica count of the [`ROUTE_STREAMS`] if there are enough nodes: they must survive any failure that another stream of their
+/// account survives.
 const MAX_REPLICAS: i32 = 5;
 const MAX_LISTED: usize = 100;
 
@@ -35,11 +36,11 @@ const MAX_LISTED: usize = 100;
 #[derive(Debug, Default, Serialize)]
 pub struct Replication {
     pub under_replicated: u64,
-    /// The first [`MAX_LISTED`] under-replicated streams.
+    /// The first [`MAX_LISTED_STREAMS`] under-replicated streams.
     pub streams: Vec<UnderReplicated>,
     /// Topic partitions with one replica, which may be deliberate. They are not grown.
     pub single_replica_partitions: u64,
-    /// The first [`MAX_LISTED`] single-replica partitions.
+    /// The first [`MAX_LISTED_STREAMS`] single-replica partitions.
     pub partitions: Vec<UnderReplicated>,
     /// Groups in use, with three or more replicas, that may lose their quorum with one zone. 0 unless there are several zones.
     pub zone_dependent_groups: u64,

@@ -16,12 +16,12 @@ use crate::proposer::{ChunkResult, ProposalQueue};
 use crate::replica_manager::replica::Replica;
 use crate::{Streams, from_storage};
 
-/// Size of one submission to the target group, and the number of them in flight.
+/// Approximate size of one submission to the target group. At most `MAX_PIECES_IN_FLIGHT` are outstanding.
 const PIECE_BYTES: usize = 60 << 10;
 const MAX_PIECES_IN_FLIGHT: usize = 4;
 
-/// The stream is frozen after a round of copying that was this quick, or after this many rounds. What arrived during a quick round
-/// is quick to copy too, whatever the size of the messages and the rate of the link.
+/// The stream is frozen after a copy round shorter than this, or after `MAX_ROUNDS`. Messages that arrived during a short round
+/// are quick to copy too, whatever their size and the link's speed.
 const QUICK_ROUND: Duration = Duration::from_millis(100);
 const MAX_ROUNDS: usize = 16;
 
@@ -41,7 +41,7 @@ struct MoveCoordinator {
     source: Arc<Replica>,
     leaving: OutgoingMove,
     to: u32,
-    /// Marks the message IDs that the target already has.
+    /// Position up to which the target group already has the stream's deduplication message IDs.
     ids: IdMark,
     /// The source's count of interior deletions when the target last had all of them. `None` if it may lack any.
     removals: Option<u64>,

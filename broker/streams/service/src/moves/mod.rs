@@ -108,7 +108,7 @@ impl Streams {
         self.submit(stream, |proposals| proposals.submit([command])).await
     }
 
-    /// Like [`command`](Self::command), with a closure that submits the single command.
+    /// Like [`propose_to_stream`](Self::propose_to_stream), with a closure that submits the single command.
     pub(crate) async fn submit(
         &self,
         stream: StreamId,
@@ -240,7 +240,7 @@ fn required_step(passage: MoveState, record: &StreamRecord, group: u32) -> Optio
         MoveState::Frozen(number) if is_current(number) => None,
         MoveState::Frozen(number) => Some((number, Step::Thaw)),
         MoveState::Arriving(number) | MoveState::Arrived(number) if is_current(number) => None,
-        // `passage` was read before `placed`, so the rest of the move may have completed in between.
+        // `move_state` was read before `record`, so the rest of the move may have completed in between.
         MoveState::Arriving(number) | MoveState::Arrived(number)
             if record.group == group && record.moves.arrival_move_id == number =>
         {

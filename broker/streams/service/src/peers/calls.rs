@@ -97,8 +97,8 @@ impl Streams {
         self.send_call(node, request).await
     }
 
-    /// For a call of format 5 that stores nothing in that format. It does not activate it, so it needs no quorum and prevents no
-    /// downgrade, but it fails while an older node is connected.
+    /// Like [`call`](Streams::call), for a call introduced with format 5 that stores nothing in that format. Does not activate
+    /// the format, so it needs no quorum and prevents no downgrade, but fails while an older node is connected.
     pub async fn call_if_upgraded<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, Error> {
         if self.has_peer_below(5) {
             return Err(Error::NotAvailable);

@@ -26,7 +26,7 @@ pub(super) const PAGE_SIZE: u64 = 1024;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval between polls for changes. The next constant applies while no host is known.
+/// Interval between polls for changed stream subjects. `DISCOVERY_INTERVAL` applies instead while no peer with streams is known.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -118,7 +118,7 @@ impl ClientOnlyNode {
         (host != 0 && self.transport.is_connected(host, Service::Ask)).then_some(host)
     }
 
-    /// Like [`Streams::serve_call`](crate::Streams::serve_call), for the one call that such a node answers.
+    /// Like [`Streams::serve_call`](crate::Streams::serve_call), but a client-only node serves only one call type.
     pub fn serve_call<C, T, F>(&self, owner: &Arc<T>, handler: fn(Arc<T>, C) -> F)
     where
         C: Call,
@@ -288,8 +288,8 @@ impl ClientOnlyNode {
         });
     }
 
-    /// Refreshes streams that `node` has just created, updated or deleted. It waits for this before responding to its client,
-    /// whose next request may come to this node.
+    /// Refreshes the subjects of streams that `node` has just created, updated or deleted. That node waits for the refresh
+    /// before responding to its client, whose next request may come here.
     async fn refresh_streams(&self, node: NodeId, streams: &[StreamId]) -> Option<()> {
         let mut known = self.known.lock().await;
         for id in streams {

@@ -178,7 +178,7 @@ fn send_request<T: ResponseBody>(
                 tracing::warn!(node, %error, "malformed response from peer");
                 PeerResponse::Unknown
             }),
-            // Nothing was sent.
+            // The request was never sent, so it had no effect.
             Err(CallError::Unreachable | CallError::Full | CallError::TooLarge) => PeerResponse::NotLeader,
             Err(CallError::Lost | CallError::TimedOut) => PeerResponse::Unknown,
         }

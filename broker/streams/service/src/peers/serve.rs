@@ -185,7 +185,7 @@ impl ForwardedCommands {
             let Some(stream) = command::published_to(command) else {
                 continue;
             };
-            // Check a group's total size once; its members then reuse the result.
+            // Check an atomic batch's total size once, at its `Group` header; its messages then reuse the result.
             if let Some((_, group)) = command::Group::from_command(command) {
                 let bytes = self
                     .ends

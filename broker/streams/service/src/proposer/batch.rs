@@ -48,7 +48,7 @@ pub struct Sharing {
 }
 
 impl PublishBatch {
-    /// Starts a message that is [written once](Publishing::push_shared) for all of its streams in the same group.
+    /// Starts a message that is [written once](StreamPublisher::push_shared) for all of its streams in the same group.
     pub fn share(&mut self, _: Format2) -> Sharing {
         self.shared += 1;
         Sharing {
@@ -191,8 +191,8 @@ impl Publishing<'_> {
         self.end(ticket);
     }
 
-    /// Like [`push`](Self::push), but writes the message only once per `sharing`. All messages of a `sharing` must be equal
-    /// except for their subjects.
+    /// Like [`push`](Self::push), but stores the message's content only once in the log entry for all calls with the same
+    /// `sharing`. Their messages must be equal except for their subjects.
     pub fn push_shared(&mut self, sharing: Option<Sharing>, message: &Publish<'_>, ticket: &[u8]) {
         let sharing = sharing.filter(|_| !self.stream.transforms());
         let (Some(sharing), Record::Native(native)) = (sharing, &message.record) else {

@@ -47,7 +47,7 @@ struct StreamBuffer {
     not_before: Instant,
 }
 
-/// A stream whose publishes were proposed again.
+/// The times at which a stream's publishes were first buffered, and last proposed again.
 struct Retry {
     since: Instant,
     at: Instant,
@@ -157,7 +157,7 @@ impl BufferedPublishes {
         })
     }
 
-    /// The latest time for the next check.
+    /// The latest time at which to check again for buffered publishes to release. `None` if there are none.
     pub(super) fn next_check(&self) -> Option<Instant> {
         (!self.streams.is_empty()).then(|| Instant::now() + RETRY_DELAY)
     }

@@ -160,8 +160,8 @@ impl Chunk {
         CHUNK_OVERHEAD_BYTES + self.commands.len() + self.ends.len() * COMMAND_OVERHEAD_BYTES
     }
 
-    /// Number of commands starting at `from` that fit into `max_bytes`. At least one, and extended so that no shared message or
-    /// `Group` is split.
+    /// Number of commands starting at `from` that fit into `max_bytes`. At least one, and extended so that no atomic batch
+    /// (`Group`), and no message shared by several streams, is split.
     pub(crate) fn count_fitting(&self, from: usize, max_bytes: usize) -> usize {
         let start = self.start(from);
         let fitting = self.ends[from..].partition_point(|&end| end as usize - start <= max_bytes);

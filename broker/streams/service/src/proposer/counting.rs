@@ -16,14 +16,14 @@ use crate::readers::Readers;
 /// Number of retries without progress after which one stream's increments stay refused, so that the other streams can continue.
 const MAX_STALLS: usize = 3;
 
-/// A replica's access to the current totals.
+/// Reads a replica's current counter totals, to resolve increments before they are proposed.
 pub(crate) struct Counters {
     pub(crate) machine: Arc<GroupMachine>,
     pub(crate) readers: Readers,
 }
 
 impl Counters {
-    /// Proposes the entry, and then retries its stale increments.
+    /// Proposes the entry, and then retries the increments that were refused because they were computed from an outdated total.
     pub(super) async fn propose(
         self: Arc<Self>,
         route: Arc<LeaderRoute>,
@@ -59,7 +59,7 @@ impl Counters {
             }
             let (retry, ordinals) = select(&entry, &open, entry.timestamp_ns() + round);
             let retried = match self.propose_once(&route, term, retry).await {
-                // The remainder of a group cannot follow its stream to another data group, so it stays refused.
+                // The rest of an atomic batch cannot follow its stream to another data group, so it stays refused.
                 Ok(retried) => retried
                     .into_iter()
                     .map(|outcome| {
@@ -106,7 +106,8 @@ pub(super) fn timestamps(entry: &[u8]) -> u64 {
     EntryReader::new(entry).map_or(0, |entry| (entry.count() * (MAX_STALLS + 1)) as u64)
 }
 
-/// Builds an entry of the `open` commands and their adjusted `Group` headers. Also returns each command's original ordinal.
+/// Builds an entry of the commands at the ordinals `open`, with the counts in their `Group` headers adjusted. Also returns each
+/// command's original ordinal.
 fn select(entry: &EntryReader<'_>, open: &[usize], timestamp_ns: u64) -> (Bytes, Vec<usize>) {
     let (mut out, mut ordinals) = (EntryBuilder::new(timestamp_ns), Vec::new());
     for ordinal in 0..entry.count() {

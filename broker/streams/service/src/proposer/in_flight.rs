@@ -2,14 +2,14 @@
 
 use super::{ENTRY_BYTES, MIN_PIPELINED_BYTES};
 
-/// The limit in a cluster, where each entry costs a message to every follower.
+/// Maximum log entries in flight in a cluster, where each entry costs a message to every follower.
 const MAX_IN_FLIGHT: usize = 2;
 
-/// The limit on a standalone node. Each fsync starts as soon as the previous one ends, and covers only entries already in the
-/// log. With a lower limit, two or three of a client's five concurrent requests would miss it.
+/// Maximum log entries in flight on a standalone node. Each fsync starts as soon as the previous one ends, and covers only
+/// entries already in the log. With a lower limit, two or three of a client's five concurrent requests would miss it.
 const MAX_IN_FLIGHT_STANDALONE: usize = 4;
 
-/// The limit while a full entry's worth of commands is queued.
+/// Maximum log entries in flight while a full entry's worth of commands is queued.
 const MAX_IN_FLIGHT_FULL: usize = 8;
 
 /// The commands available for the next entry.

@@ -159,8 +159,8 @@ impl ProposalQueue {
         self.submit_chunk(|reply_tx| Chunk::from_caller(commands, ends, reply_tx).treat_as_published())
     }
 
-    /// Like [`submit_stored`](Self::submit_stored) for one command of a sequence. It is refused if this node does not lead in
-    /// `term`, or if an earlier command that shares `is_broken` was refused.
+    /// Like [`submit_as_publishes`](Self::submit_as_publishes) for one command of a sequence. It is refused if this node does
+    /// not lead in `term`, or if an earlier command that shares `is_broken` was refused.
     pub(crate) fn submit_next(
         &self,
         command: Vec<u8>,

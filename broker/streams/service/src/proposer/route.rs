@@ -65,10 +65,11 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time spent asking peers for the leader before rechecking whether this node has a replica.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Time that a deposed leader is given to respond.
+/// Time to keep waiting for a deposed leader's response to forwarded commands.
 const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(250);
 
-/// A last resort: replication may be slow, and a lost connection or a new leader ends the wait earlier.
+/// Timeout for commands forwarded to the leader. It is long because replication may be slow; a lost connection or a new leader
+/// ends the wait earlier.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The location of a group's current leader.

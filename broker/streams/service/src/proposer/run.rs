@@ -78,9 +78,9 @@ pub(crate) struct Proposer {
     /// Completes when the group has a leader, or after [`LEADER_WAIT_NS`].
     leader_wait: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     last_timestamp_ns: u64,
-    /// The number of the last proposal with counter increments.
+    /// The value of `started_count` for the last proposal with counter increments. Nothing else is proposed until it completes.
     counter_proposal: u64,
-    /// Dropped to let that proposal start, once all earlier ones have completed.
+    /// Dropped to let the proposal with counter increments start, once all earlier ones have completed.
     counter_gate: Option<oneshot::Sender<()>>,
 }
 

@@ -88,7 +88,7 @@ impl Streams {
             let indexes = spans.iter().map(|span| span.position.index).collect();
             let entries = replica.entries_parallel(indexes).await?;
             let found = extract_records(spans, &entries)?;
-            // Otherwise the records were removed between lookup and read, so look up again.
+            // If nothing was found, the records were removed between lookup and read, so look up again.
             if !found.is_empty() {
                 return Ok(found);
             }
@@ -97,8 +97,8 @@ impl Streams {
         Err(Error::NotAvailable)
     }
 
-    /// Loads the entries for such a [`fetch`](Streams::fetch) into the log cache. Does nothing during other disk reads, which
-    /// would evict them.
+    /// Loads the log entries that a [`fetch`](Streams::fetch) with these arguments would read into the log cache. Does nothing
+    /// during other disk reads, which would evict them.
     pub async fn read_ahead(&self, account: &str, stream: &str, from: u64, bytes: u64) {
         let located = self.locate_complete(account, stream);
         if located.is_ok_and(|(_, replica)| replica.readers.are_idle()) {

@@ -11,7 +11,7 @@ use crate::replica_manager::replica::{Loaded, Replica};
 use crate::types::{GetBatch, GetMessage, StoredMessage};
 use crate::{Streams, from_storage};
 
-/// A piece of a batch ends at this many messages, or once it has this many accounted bytes.
+/// A batch get is read in pieces. Each ends at this many messages, or at `PIECE_BYTES` of stored size.
 const PIECE_MESSAGES: usize = 256;
 const PIECE_BYTES: usize = 512 << 10;
 
@@ -186,7 +186,7 @@ impl Batch {
     }
 
     fn find_last_of_each(&mut self, view: &mut View, get: &GetBatch) -> Result<(), Error> {
-        // With wildcards, every subject of the stream is compared with all of them.
+        // Limit wildcard requests: every subject of the stream is compared with each requested filter.
         let max_subjects = limit(get.max_subjects);
         if get.subjects.len() > max_subjects && !self.filters.are_literal() {
             return Err(Error::TooManySubjects);
@@ -303,7 +303,7 @@ impl Batch {
         }
     }
 
-    /// Takes the next positions from `known`, skipping removed messages.
+    /// Takes the next positions from `located`, skipping removed messages.
     async fn known_piece(&mut self) -> Result<Vec<Position>, Error> {
         loop {
             let count = piece_len(self.known.as_slice(), self.messages_left.min(PIECE_MESSAGES));

@@ -21,7 +21,7 @@ pub(crate) struct CleanerParts {
     pub(crate) base_interval: Duration,
 }
 
-/// Failed groups, each with a pin on the log data that its rows may still refer to.
+/// Failed groups, each with a pin that keeps the log data that its state rows may still refer to.
 type FailedGroupPins = BTreeMap<GroupId, Pin>;
 
 /// Handle to the cleaner thread.
@@ -64,7 +64,7 @@ impl Cleaner {
 }
 
 impl CleanerParts {
-    /// Cleans more often while the log grows on a disk that could fill up between two cleanings.
+    /// Returns the delay until the next pass. It is shorter while the log grows on a disk that could fill up between two passes.
     fn interval(&self, applied: &mut u64) -> Duration {
         let total = (self.groups)().iter().map(|group| group.metrics().applied).sum();
         let grows = std::mem::replace(applied, total) != total;

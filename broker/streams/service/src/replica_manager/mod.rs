@@ -24,7 +24,7 @@ use crate::peers::{PeerRequest, PeerResponse};
 use crate::proposer::Leader;
 use crate::service::start::{MembersChanged, StartError};
 
-/// Maximum interval between passes.
+/// Maximum interval between checks that the local replicas match the metadata.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout for asking a leader whether this node is still a member.
@@ -173,7 +173,8 @@ impl Streams {
     async fn open_group(self: &Arc<Self>, record: &GroupRecord) -> Result<(), StartError> {
         let mut founders = self.addresses(&record.initial_voters);
         if founders.is_empty() {
-            // All founders have left, and this node is returning. The others have the log, and it must not vote without it.
+            // All initial voters have left, and this node is rejoining. The other members have the log, and this node must not
+            // vote without it.
             founders = self.addresses(&record.members);
             founders.remove(&self.node_id());
         }

@@ -36,7 +36,8 @@ pub const MAX_STANDALONE_GROUPS: usize = 1 + (EXTRA.end - EXTRA.start) as usize;
 pub(crate) struct Standalone {
     streams: Weak<Streams>,
     runtime: Handle,
-    /// Placement is round-robin, so the partitions of a topic are spread whatever the groups already hold.
+    /// Number of streams placed so far. Placement is round-robin, so a topic's partitions are spread whatever the groups already
+    /// hold.
     placement_count: AtomicUsize,
     /// Held while a group is being created.
     pub(crate) creating: Mutex<()>,
@@ -53,7 +54,8 @@ impl Standalone {
     }
 }
 
-/// Queues and internal streams stay together, so that a message for many of them is written once.
+/// Whether the stream may be placed in any of the fsynced groups. Queues and internal streams stay in the base group, so that a
+/// message for many of them is written once.
 fn is_spread(config: &StreamConfig) -> bool {
     durability_of(config) == Durability::Synced && !config.name.starts_with('$')
 }

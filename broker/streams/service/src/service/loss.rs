@@ -42,7 +42,7 @@ pub async fn accept_loss(store: &Storage) -> Result<Vec<String>, StorageError> {
         .chain([replica::META])
         .chain(durable.keys().map(|group| group.0))
         .collect();
-    // The watermark may be lost, or older than a group.
+    // Look for the extra groups on disk too: the record of durable log positions may be lost, or older than a group.
     for number in standalone::EXTRA {
         if log.bounds(GroupId(number)).next > 0 || has_rows(&**state, number)? {
             groups.insert(number);

@@ -181,7 +181,8 @@ impl Streams {
         }
     }
 
-    /// Answers a flow control request. Under that ack policy, it acknowledges all messages up to `stored_seq`.
+    /// Handles a client's response to flow control request `id`. With the flow-control ack policy, it also acknowledges all
+    /// messages up to `stored_seq`.
     pub fn flow_control(&self, account: &str, stream: &str, consumer: &str, id: u64, stored_seq: u64) {
         if let Some(stream) = self.registry.find(account, stream) {
             stream.inbox().flow_control(stream.id(), consumer, id, stored_seq);

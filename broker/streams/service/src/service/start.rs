@@ -229,7 +229,7 @@ impl Streams {
         Ok(streams)
     }
 
-    /// Opens the groups known from the last run, and starts the controller tasks. `is_announced` says that the cluster has
+    /// Opens the groups known from the last run, and starts the controller tasks. `is_announced` is true if the cluster has
     /// already recorded this start.
     async fn start_clustered(self: &Arc<Self>, cluster: ClusterSetup, is_announced: bool) {
         let service = peers::PeerService::new(Arc::downgrade(self));

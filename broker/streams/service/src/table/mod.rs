@@ -11,7 +11,7 @@ pub use self::watch::Watch;
 use crate::command::{Conditions, Publish};
 use crate::{Error, PurgeOptions, StoredMessage, Streams};
 
-/// Describes a table that each account has. Its owner creates the stream, with one message per subject.
+/// Describes a per-account table. The frontend that owns the table creates its stream, with one message per subject.
 #[derive(Clone, Copy)]
 pub struct Schema {
     pub stream: &'static str,
@@ -20,7 +20,8 @@ pub struct Schema {
     pub remote: Option<Remote>,
 }
 
-/// Encodes reads for the owner's [`Service`](crate::Service) on the leader, which answers with [`Table::read_local`].
+/// Codec for reading a table from another node. The owning frontend's [`Service`](crate::Service) on the leader answers with
+/// [`Table::read_local`].
 #[derive(Clone, Copy)]
 pub struct Remote {
     pub request: fn(account: &str, stream: &str, query: &Query) -> Bytes,
@@ -53,7 +54,7 @@ impl Schema {
         }
     }
 
-    /// The message of a [`Table::compare_and_set`], for callers that pipeline their writes.
+    /// Builds the message that [`Table::compare_and_set`] would store, for callers that pipeline their writes.
     pub fn row<'a>(self, key: &'a str, value: &'a [u8], expected: Expected) -> Publish<'a> {
         let mut conditions = Conditions::default();
         match expected {

@@ -295,7 +295,7 @@ async fn push_consumer_resumes_after_a_restart() {
     harness
         .consumer("S", "c", |config| config.deliver_subject = "d".into())
         .await;
-    // Startup deletes this one before streams are registered, so the engine loads the group's consumers early.
+    // Startup deletes this memory consumer before streams are registered, so the engine loads the group's consumers early.
     harness
         .consumer("S", "m", |config| config.mem_storage = true)
         .await;

@@ -11,7 +11,7 @@ use crate::common::{ACCOUNT, Delivered, Harness};
 use mainstem_streams::config::Retention;
 use mainstem_streams::{AckKind, Cause, OWNED_KEY};
 
-/// Large enough that the linger time which proposals add to the clock does not matter.
+/// The queue's maximum message age. Large enough that the linger time which proposals add to the clock does not matter.
 const AGE: Duration = Duration::from_secs(1_000);
 const STEP: Duration = Duration::from_secs(300);
 const CLIENTS: [&str; 2] = ["a", "b"];

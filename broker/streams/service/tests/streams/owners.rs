@@ -94,7 +94,7 @@ async fn claimed_deliveries_keep_their_owner_after_a_crash() {
     assert_eq!(seqs(&take(&harness, "c", 2).await), [(1, 2), (2, 2)]);
 }
 
-/// Sends a pull request with a window of `credit` messages after delivery `seen`.
+/// Sends a pull request that allows `credit` further deliveries after consumer sequence `seen`.
 fn pull_window(harness: &Harness, inbox: &str, batch: u64, (seen, credit): (u64, u64)) {
     harness.pull_with("Q", "c", inbox, |request| {
         request.batch = batch;

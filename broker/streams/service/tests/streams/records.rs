@@ -1,4 +1,4 @@
-//! Batch records, read whole and message by message; and write chains.
+//! Batch records, read whole and message by message; and write chains, in which a refused write fails all later ones.
 
 use std::time::Duration;
 

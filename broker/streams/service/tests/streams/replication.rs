@@ -15,7 +15,7 @@ async fn streams_grow_when_the_third_node_joins() {
     }
     let streams = nodes[0].streams().clone();
     until("two nodes are known", async || streams.nodes().len() == 2).await;
-    // Streams as an earlier release created them, without a wanted count.
+    // Create streams as an earlier release did, without a recorded wanted replica count.
     create(&nodes[0], "$QUEUE_old", 1).await;
     let topic = |name: &str| StreamConfig {
         name: name.into(),
@@ -26,7 +26,8 @@ async fn streams_grow_when_the_third_node_joins() {
     streams.get_or_create(ACCOUNT, &topic("new")).await.unwrap();
     nodes[0].harness.publish("new", "new", "kept").await.unwrap();
 
-    // An operator's count is final. Other updates, even without the metadata, keep the wanted one.
+    // A replica count set by an operator is final. Other updates keep the wanted count, even if they clear the stream's
+    // metadata.
     create(&nodes[0], "$QUEUE_reduced", 2).await;
     for name in ["$QUEUE_reduced", "new"] {
         wait_until_known(&nodes, name).await;

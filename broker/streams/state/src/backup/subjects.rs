@@ -16,7 +16,8 @@ pub fn may_export(reader: &Reader, command: &[u8]) -> bool {
     match Decoded::decode(command) {
         Ok(Decoded::MovedMessage(_, taken)) => may_read(taken.record),
         Ok(Decoded::Other(command)) => match *command {
-            // A copy that waits to be republished can outlive its message. Sequence 0 holds only totals.
+            // An outbox row holds a copy of a message to republish, which can outlive the message itself. The row at sequence 0
+            // holds only totals.
             Command::Moving {
                 step: Step::Outbox { seq: 1.., row },
                 ..

@@ -19,7 +19,7 @@ use crate::keys::transaction_state::TransactionState;
 use crate::keys::writer::WriterRow;
 use crate::meta::{Moves, StreamRecord};
 
-/// Decoding a row takes several times its size.
+/// Maximum size of an archive record other than a message, since decoding it takes several times that much memory.
 const MAX_ROW_BYTES: usize = 32 << 20;
 
 pub enum Item<'a> {
@@ -70,7 +70,7 @@ impl Verifier {
             .ok_or(Damaged("it is truncated"))
     }
 
-    /// The number of messages read, and their total.
+    /// Returns the number of messages read so far, and the total that the archive's header declares.
     pub fn progress(&self) -> (u64, u64) {
         let total = self.contents.header.map_or(0, |header| header.messages);
         (self.contents.messages.min(total), total)

@@ -19,7 +19,8 @@ use crate::config::MAX_SEQ;
 use crate::error::{CounterRefusal, Error};
 use crate::machine::GroupMachine;
 
-/// The error with which apply refuses a stale total, which the leader then recomputes.
+/// The error with which apply refuses a counter total that was computed from an outdated previous value. The leader then
+/// recomputes it.
 pub const STALE: Error = Error::NotAvailable;
 
 /// Once totals have added this much to an entry, further increments are left for the next one.
@@ -33,7 +34,8 @@ pub(crate) enum Basis {
     Seq(u64),
     /// An earlier command of the same entry.
     Ordinal(u32),
-    /// There is no total. Apply still has to see the message, to abort its batch or advance its forwarding mark.
+    /// The increment was invalid, so there is no total. Apply must still see the message, to abort its atomic batch or record it
+    /// as the last one forwarded from its source.
     Invalid(CounterRefusal),
 }
 
@@ -98,7 +100,7 @@ pub fn resolve(machine: &GroupMachine, data: &[u8]) -> Result<Resolved, Error> {
         ids: HashSet::default(),
         totals: HashMap::default(),
     };
-    // Ordinal of the unmodified publish that shares of the current message can refer to.
+    // Ordinal of the unmodified publish that later `Share` commands for the same message can refer to.
     let mut original = None;
     for ordinal in 0..entry.count() {
         let command = entry.command(ordinal).unwrap_or_default();

@@ -13,7 +13,8 @@ pub(crate) const BLOCK_SEQS: u64 = 32;
 pub(crate) enum Index {
     Expiry = 0,
     FirstFiring = 1,
-    /// Unlike the other indexes, this one cannot be rebuilt from the messages.
+    /// The next firing time of a schedule that has fired before. Unlike the other indexes, it cannot be rebuilt from the
+    /// messages.
     NextFiring = 2,
 }
 
@@ -69,7 +70,8 @@ pub(crate) fn parse_queue_key(key: &[u8]) -> (u64, u64) {
     )
 }
 
-/// Deadlines by sequence, 0 for none. Neighbors are often equal, so the row has the XOR of each with the previous one.
+/// The deadlines of one block of sequences, 0 for none. Neighbors are often equal, so the row stores each XORed with the
+/// previous one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Block(pub(crate) [u64; BLOCK_SEQS as usize]);
 

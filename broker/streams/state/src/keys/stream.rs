@@ -32,7 +32,7 @@ pub(crate) struct StateRow {
     pub(crate) last_msg_id: Box<[u8]>,
     /// Time buckets of message IDs, oldest first, each with its number of IDs.
     pub(crate) msg_ids: VecDeque<(u64, u64)>,
-    /// The newest runs, which have not been written to a block yet.
+    /// The newest runs of the sequence-to-log-position index, which have not been written to a block yet.
     pub(crate) tail: Vec<Run>,
 }
 

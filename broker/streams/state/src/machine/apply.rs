@@ -223,7 +223,7 @@ impl View {
                 || config.max_msgs_per_subject < stream.config.max_msgs_per_subject);
         let old = std::mem::replace(&mut stream.config, config.into());
         if !stream.enforce_limits(cx)?.is_complete {
-            // The new configuration takes effect only with the last step of the removal.
+            // The limits are enforced over several commands. The new configuration takes effect only with the last of them.
             stream.config = old;
             return Ok(Outcome::Partial {
                 removed: before - stream.msgs,

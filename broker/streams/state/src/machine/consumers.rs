@@ -179,7 +179,8 @@ impl StreamState {
         Ok(Outcome::Done { removed })
     }
 
-    /// Removes the acknowledged messages of a work queue that stayed only for a holding consumer with these filters.
+    /// Removes the acknowledged messages of a work queue that were retained only for a hold (an internal consumer that pins
+    /// messages) with these filters.
     fn remove_released(
         &mut self,
         cx: &mut Context,

@@ -24,7 +24,7 @@ pub(crate) struct Context {
     pub(crate) changed_bytes: usize,
     /// Whether the group has had a counter stream since it was opened.
     pub(super) has_counters: bool,
-    /// The last entry with a stale counter total.
+    /// Index of the last log entry in which a counter total was refused as outdated. Its later increments are refused too.
     pub(super) stale_entry: Option<u64>,
     log: Arc<dyn LogStore>,
     /// The log entry that was read last, cached with its index.

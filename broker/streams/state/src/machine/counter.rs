@@ -11,8 +11,8 @@ use crate::counter::{Basis, STALE};
 use crate::error::Error;
 
 impl StreamState {
-    /// Refuses a total whose basis is not the subject's last message. For a member of an atomic batch, `slot` is that of the
-    /// first member.
+    /// Returns an error if a counter total was not computed from the subject's last message. For a member of an atomic batch,
+    /// `slot` is that of the first member.
     pub(super) fn check_basis(
         &mut self,
         cx: &mut Context,

@@ -14,7 +14,7 @@ use crate::keys::deadline::{self, BLOCK_SEQS, Block, Index};
 use crate::keys::{Kind, stream_prefix};
 use crate::timed::NEVER;
 
-/// Lower bounds for scans, which the leader raises as it scans. They differ between replicas, and never affect `apply`.
+/// Lower bounds for deadline scans, which the leader raises as it scans. They differ between replicas, and never affect `apply`.
 #[derive(Default)]
 pub(super) struct Cursors {
     /// The first queue row of each [`Index`]. Scans start here, to avoid tombstones.
@@ -27,7 +27,7 @@ pub(super) struct Cursors {
 /// A limited batch of a stream's due work.
 #[derive(Default)]
 pub struct Due {
-    /// The first message that is not indexed yet. Nothing else is due until all are.
+    /// The first message whose deadlines are not indexed yet. Nothing else is due until all messages are indexed.
     pub backlog: Option<u64>,
     /// Sequences of expired messages, in ascending order.
     pub expired: Vec<u64>,
@@ -246,7 +246,7 @@ impl View {
         due.expires_more |= due.expired.len() as u64 >= MAX_MESSAGES_PER_COMMAND;
         for index in [Index::FirstFiring, Index::NextFiring] {
             if !stream.config.allow_msg_schedules {
-                // A stream can be restored without the setting.
+                // Clear the cursor: a stream with schedule rows can be restored without `allow_msg_schedules`.
                 stream.cursors().queues[index as usize] = (NEVER, 0);
             }
             due.schedules.extend(stream.due_in(&cx.rows, index, now_ns)?);

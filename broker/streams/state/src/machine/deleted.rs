@@ -16,7 +16,6 @@ use crate::keys::{Kind, stream_prefix};
 /// Number of cached blocks above which the clean ones are evicted.
 const MAX_CACHED_BLOCKS: usize = 64;
 
-/// Maximum recent deletions that are tracked individually.
 const MAX_RECENT: usize = 1024;
 
 /// A count over at most this many blocks uses point lookups; a wider one scans.

@@ -1,4 +1,4 @@
-//! Applies a [`Group`] of publishes.
+//! Applies a [`Group`]: publishes to one stream that are stored atomically, or in order until the first refusal.
 
 use foldhash::{HashMap, HashSet};
 use mainstem_record::EntryReader;
@@ -34,7 +34,7 @@ fn wrong_sequence() -> Error {
 }
 
 impl View {
-    /// Applies the group at `slot`, and appends its outcome and those of its members.
+    /// Applies the publish group whose header is at `slot`, and appends the header's outcome and those of its members.
     pub(super) fn publish_group(
         &mut self,
         entry: &EntryReader<'_>,
@@ -128,7 +128,7 @@ impl StreamState {
         Ok(None)
     }
 
-    /// Refuses conditions that an earlier message of the batch affects.
+    /// Returns an error if a message's conditions conflict with an earlier message of the same atomic batch.
     fn conflict<'a>(
         &self,
         added: &mut Added<'a>,

@@ -12,7 +12,7 @@ use crate::config::Discard;
 use crate::error::Error;
 use crate::keys::consumer::{self, ConsumerRow};
 
-/// The widest gap between two messages. Every 4,096 sequences of it cost a row.
+/// Maximum sequence gap between two imported messages, since every 4,096 skipped sequences cost a bitmap row.
 const MAX_GAP: u64 = 1 << 31;
 
 fn invalid(reason: &'static str) -> Error {
@@ -112,7 +112,7 @@ impl StreamState {
         self.skip(cx, import.seq - 1)?;
         let timestamp_ns = import.timestamp_ns;
         let seq = self.store(cx, LogSlot { timestamp_ns, ..now }, message)?;
-        // The index of IDs needs ascending times, so it gets the time of the entry.
+        // The deduplication index needs ascending times, so it gets the log entry's timestamp instead of the message's.
         match now.timestamp_ns.saturating_sub(timestamp_ns) < self.window_ns() {
             true => self.record_msg_id(cx, now, conditions, seq),
             false => self.last_msg_id = conditions.msg_id.into(),

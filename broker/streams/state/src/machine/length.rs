@@ -1,7 +1,7 @@
 //! Length limits of queues, which count only the bodies of ready messages (format 5).
 //!
-//! A position records only one size. To make the body size derivable from it, a queue with a byte limit accounts for each
-//! message as its body plus [`OVERHEAD_BYTES`], or as its real size if that is larger.
+//! The index records only one size per message. To make the body size derivable from it, a queue with a byte limit accounts for
+//! each message as its body plus [`MESSAGE_PADDING_BYTES`], or as its real size if that is larger.
 
 use mainstem_storage::StorageError;
 
@@ -17,7 +17,8 @@ pub const MAX_READY_KEY: &str = "mainstem.queue.max_ready";
 pub const MAX_READY_BYTES_KEY: &str = "mainstem.queue.max_ready_bytes";
 
 const OVERHEAD_BYTES: u64 = 1024;
-/// Maximum pending messages that a publish to a full queue examines. Any others count as held by clients, and of average size.
+/// Maximum unacknowledged messages that a publish to a full queue checks for having been requeued. The others are assumed to be
+/// with clients, and of average size.
 const MAX_EXAMINED: usize = 64;
 
 fn setting(config: &StreamConfig, key: &str) -> Option<u64> {

@@ -1,4 +1,5 @@
-//! Forwarding marks: a stream stores each message of a source once, and never one whose predecessor it lacks.
+//! Exactly-once forwarding between streams. A stream keeps a mark per source: the last source sequence that it stored. It
+//! ignores messages up to the mark, and refuses one whose predecessor is missing.
 
 use std::ops::ControlFlow;
 
@@ -65,7 +66,8 @@ impl StreamState {
 }
 
 impl View {
-    /// See `Streams::source_position`.
+    /// Returns the last sequence that the stream has received from `source`, or without one its own last sequence. `None` if the
+    /// stream does not exist.
     pub fn source_position(
         &self,
         id: StreamId,

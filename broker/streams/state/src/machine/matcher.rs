@@ -19,7 +19,8 @@ use crate::matching::Filters;
 /// Number of matches computed at once. Like the other limits, small in tests.
 const MATCHES_PER_REFILL: usize = if cfg!(test) { 8 } else { 512 };
 
-/// Maximum cached filter sets across all streams, for sequential readers. The next constant is the limit for one-off lookups.
+/// Maximum cached filter sets across all streams, for sequential readers. `MAX_CACHED_ONE_OFF_FILTERS` is the limit for one-off
+/// lookups.
 const MAX_CACHED_FILTERS: usize = if cfg!(test) { 2 } else { 1024 };
 const MAX_CACHED_ONE_OFF_FILTERS: usize = if cfg!(test) { 1 } else { 64 };
 

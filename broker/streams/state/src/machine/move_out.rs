@@ -325,7 +325,7 @@ impl View {
         }))
     }
 
-    /// A mark that covers all of the stream's current message IDs.
+    /// Returns a watermark that covers all of the stream's current message IDs.
     pub fn id_mark(&self, stream: StreamId) -> IdMark {
         let state = self.stream(stream);
         IdMark {

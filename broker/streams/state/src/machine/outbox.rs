@@ -19,11 +19,11 @@ use crate::error::Error;
 use crate::keys::outbox::{OutboxRow, Totals, key, seq_of};
 use crate::keys::{Kind, stream_prefix};
 
-/// Above this, the stream refuses messages that it would republish.
+/// Outbox size above which the stream refuses messages that it would republish.
 const MAX_BYTES: u64 = 32 << 20;
 
-/// The limit for copies that [pass](Cycle::Passing) through a cycle. The messages that entered its streams below [`MAX_BYTES`]
-/// must fit, with the headers that republishing adds.
+/// Outbox size limit for copies that [pass](Cycle::Passing) through a cycle of republishing streams. It must fit all messages
+/// that entered those streams below [`MAX_OUTBOX_BYTES`], with the headers that republishing adds.
 const MAX_CYCLE_BYTES: u64 = 8 * MAX_BYTES;
 
 /// Memory overhead of a row beyond its value.
@@ -174,7 +174,7 @@ impl StreamState {
             totals.floor = totals.floor.max(last);
         }
         if totals.floor == self.last_seq {
-            // Corrects the count after a repair that lost rows.
+            // The outbox is empty, so reset its byte count, which a repair that lost rows may have left too high.
             totals.bytes = 0;
         }
         cx.rows.put(key(cx.rows.group(), self.id, 0), totals.encode());

@@ -203,7 +203,7 @@ impl StreamState {
             return refused(Error::StreamMismatch);
         }
         match conditions.expected_last_subject_seq {
-            // In a counter stream, this field holds the basis of the total instead.
+            // In a counter stream, this field instead identifies the message from which the total was computed.
             _ if self.config.allow_msg_counter => {}
             Some(expected) => {
                 let subject = conditions.expected_subject.unwrap_or(message.subject);

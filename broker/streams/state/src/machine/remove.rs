@@ -18,7 +18,7 @@ use crate::matching::Filters;
 
 /// Maximum messages that one command removes individually, since it blocks the group meanwhile.
 pub(super) const MAX_MESSAGES_PER_COMMAND: u64 = if cfg!(test) { 3 } else { 2048 };
-/// How far a stream may exceed a soft `max_bytes`: the size of one of Kafka's segments.
+/// Bytes by which a stream may exceed a soft `max_bytes`: the default size of a Kafka log segment.
 const SOFT_LIMIT_SLACK: u64 = 1 << 30;
 
 /// A message's sequence and subject.
@@ -335,7 +335,8 @@ impl StreamState {
     ) -> Result<Removal, StorageError> {
         let end = if below_seq == 0 { u64::MAX } else { below_seq };
         let step = match keep {
-            // The state between two steps is visible, so the selection must be the same on every replica and on replay.
+            // Clients can see the state between two steps of a purge, so the selection must be the same on every replica and on
+            // replay.
             0 => self.select_matching(cx, filters, end)?,
             _ => {
                 let mut matching = 0;

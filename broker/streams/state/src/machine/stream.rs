@@ -24,7 +24,7 @@ use crate::keys::stream::{self, StateRow, StreamRow};
 use crate::keys::transaction_state::{self, TransactionState};
 use crate::matching::Filters;
 
-/// Maximum cached filter sets that are known to match the whole stream.
+/// Maximum cached filter sets that are known to match every message of the stream.
 const MAX_COVERING: usize = 8;
 
 /// Estimated checkpoint size of a change in move state.
@@ -49,7 +49,7 @@ pub struct StreamState {
     /// Boxed, because a B-tree node has space for eleven values, and a queue has only one consumer.
     pub(super) consumers: BTreeMap<ConsumerId, Box<ConsumerState>>,
     consumer_names: HashMap<Arc<str>, ConsumerId>,
-    /// Number of consumers that hold messages for mirrors and sources.
+    /// Number of internal consumers (holds) that keep messages in the stream until a mirror or source has copied them.
     pub holds: usize,
     /// Index of the consumers' filters.
     pub(super) interest: Interest,
@@ -153,12 +153,12 @@ impl StreamState {
         self.covering.insert(0, filters.clone());
     }
 
-    /// Drops the covering filters that do not match a new subject.
+    /// Drops the cached match-everything filter sets that do not match a new subject.
     pub(super) fn on_new_subject(&mut self, subject: &[u8]) {
         self.covering.retain(|filters| filters.matches(subject));
     }
 
-    /// Adds the stream's changes to a checkpoint batch. They stay dirty until [`written`](StreamState::written).
+    /// Adds the stream's changes to a checkpoint batch. They stay dirty until [`mark_clean`](StreamState::mark_clean).
     pub(super) fn save(&self, batch: &mut Batch, group: u32) {
         if self.config_changed {
             let row = StreamRow {

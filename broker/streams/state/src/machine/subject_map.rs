@@ -8,7 +8,7 @@ use foldhash::HashMap;
 
 use crate::matching::{Filters, is_literal, literal_prefix};
 
-/// The index is built once searches have skipped each subject this often.
+/// The sorted index is built once searches have passed over non-matching subjects this many times the map's size.
 const SCANS_BEFORE_INDEX: usize = 4;
 
 /// The subjects that start with `prefix`, or only that subject.

@@ -15,7 +15,7 @@ use crate::keys::deadline::{BLOCK_SEQS, Index};
 use crate::timed::{self, Directive, NEVER};
 
 const DONE: Outcome = Outcome::Done { removed: 0 };
-/// Maximum message bytes that one command reads to index a backlog.
+/// Maximum message bytes that one command reads to index the deadlines of already stored messages.
 const INDEX_BYTES: u64 = 4 << 20;
 
 impl StreamState {
@@ -29,7 +29,8 @@ impl StreamState {
         let cursors = self.cursors();
         cursors.aging_ns = cursors.aging_ns.min(position.timestamp_ns);
         self.index_message(cx, position, message)?;
-        // A publish to a schedule's subject stops it. Because of its rollup, a schedule is the first message there.
+        // A publish to a schedule's subject stops the schedule. The schedule is the subject's first message, because storing it
+        // rolled up the subject.
         if self.config.allow_msg_schedules
             && let Some((2.., first, _)) = self.subjects.summary(&cx.rows, self.id, message.subject)?
             && headers::value(message.headers, timed::SCHEDULER).is_none()
@@ -174,7 +175,7 @@ impl StreamState {
             return self.remove_known(cx, position, &subject);
         };
         self.enqueue_republish(cx, self.last_seq + 1, slot.timestamp_ns, &record)?;
-        // Removing the message first keeps the marker from evicting another one.
+        // Remove the message first, so that storing the delete marker does not evict another message.
         self.remove_known(cx, position, &subject)?;
         let seq = self.store(cx, slot, &marker)?;
         self.record_msg_id(cx, slot, &Conditions::default(), seq);

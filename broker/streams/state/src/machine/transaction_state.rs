@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::keys::transaction_state::{Period, TransactionState};
 use crate::matching::Filters;
 
-/// Maximum producer timestamp periods per stream; the next constant is their minimum length in sequences. Small in tests.
+/// Maximum producer timestamp periods per stream. Each spans at least `MIN_PERIOD_SEQS` sequences. Both are small in tests.
 const MAX_PERIODS: usize = if cfg!(test) { 4 } else { 64 };
 const MIN_PERIOD_SEQS: u64 = if cfg!(test) { 2 } else { 1024 };
 /// Maximum leader epochs tracked per stream.

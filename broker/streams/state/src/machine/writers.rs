@@ -26,7 +26,7 @@ const MAX_RECENT_RECORDS: usize = 5;
 const WRITER_IDLE_TIMEOUT_NS: u64 = 7 * 24 * 3600 * 1_000_000_000;
 /// Number of writers checked for idleness when a new one appears.
 const WRITERS_PER_SWEEP: usize = 4;
-/// Maximum open transactions per stream. The next constant limits the separate sequence ranges of one transaction.
+/// Maximum open transactions per stream. `MAX_RANGES_PER_TRANSACTION` limits the separate sequence ranges of each.
 const MAX_OPEN: usize = 10_000;
 const MAX_RANGES: usize = 65_536;
 
@@ -160,7 +160,8 @@ impl StreamState {
                 return Some(refused(WriterRefusal::TooMuch));
             }
             (Some(open), true) if is_same_epoch && !open.is_aborted => {
-                // The writer's earlier transactions may have gone to a deleted stream of the same name.
+                // Accept any producer sequence: the writer's earlier transactions may have gone to a deleted stream of the same
+                // name.
                 if is_format_5 && open.number > 1 && row.last_ended_txn == 0 && row.recent_records.is_empty()
                 {
                     return None;

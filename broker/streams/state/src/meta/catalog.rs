@@ -53,7 +53,7 @@ pub struct StreamCatalog {
     groups: BTreeMap<u32, Totals>,
     /// Streams being restored. They count only toward the load of their groups.
     staged: BTreeMap<StreamId, Staged>,
-    /// Move ID of the last cluster restore that began.
+    /// Move ID of the last cluster restore that began. Streams of a restore arrive as in a move, with this ID.
     pub last_restore: u64,
     /// Changes whenever any record does. Not replicated, and never repeats in a process, even after a snapshot replaces the
     /// catalog.

@@ -23,8 +23,8 @@ impl Members {
         self.node(node)?.zone()
     }
 
-    /// Whether every active node has a zone. Replicas move for the sake of zones only then, and so not during the restarts that
-    /// introduce them.
+    /// Whether every active node has a zone. Only then are replicas moved to balance zones, so that none move during the rolling
+    /// restart that assigns zones.
     pub fn all_have_zones(&self) -> bool {
         self.active().all(|node| node.zone().is_some())
     }
@@ -37,7 +37,7 @@ impl Members {
         sizes
     }
 
-    /// Replicas of a group that exceed their zone's limit. A node without a zone shares it with no other.
+    /// Number of a group's replicas that exceed their zone's limit. A node without a zone shares it with no other.
     pub fn zone_excess(&self, group: &BTreeSet<u64>) -> usize {
         let sizes = self.zone_sizes(group.iter().copied()).into_values();
         sizes
@@ -53,7 +53,7 @@ impl Members {
         })
     }
 
-    /// Up to `replicas` of the candidates with the least possible excess, preferring earlier ones.
+    /// Chooses up to `replicas` of the candidates with the fewest replicas over their zone's limit, preferring earlier ones.
     pub fn spread(&self, candidates: &[u64], replicas: usize) -> BTreeSet<u64> {
         let mut chosen = BTreeSet::new();
         for may_exceed in [false, true] {
@@ -66,7 +66,7 @@ impl Members {
         chosen
     }
 
-    /// Whether the candidates could form a group of this size with less excess.
+    /// Whether the candidates could form a group of this size with fewer replicas over their zone's limit.
     pub fn can_spread_better(&self, group: &BTreeSet<u64>, candidates: &[u64]) -> bool {
         candidates.len() >= group.len()
             && self.zone_excess(&self.spread(candidates, group.len())) < self.zone_excess(group)

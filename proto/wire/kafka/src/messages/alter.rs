@@ -72,7 +72,7 @@ messages! {
         validate_only: bool [0..],
     }
 
-    /// Settings that are not listed are reset to their defaults.
+    /// A resource and its complete new configuration: settings that are not listed are reset to their defaults.
     SetResource {
         /// Resource type, as in [`ConfigResource`](super::ConfigResource).
         kind: i8 [0..],

@@ -201,7 +201,7 @@ messages! {
         removing_replicas: Vec<i32> [0..],
     }
 
-    /// An ACL filter. A code of 1 or a string of `None` matches anything.
+    /// An ACL filter. An enum field of 1 (Kafka's `ANY`) or a string of `None` matches anything.
     DescribeAclsRequest {
         kind: i8 [0..],
         name: Option<String> [0..],

@@ -110,7 +110,7 @@ proptest! {
             prop_assert_eq!((theirs.offset, theirs.timestamp), (offset, own.timestamp_ms));
             prop_assert_eq!(theirs.key.as_deref(), own.key.as_deref());
             prop_assert_eq!(theirs.value.as_deref(), own.value.as_deref());
-            // It keeps the last one of each name.
+            // The reference codec keeps only the last header of each name.
             let last: IndexMap<_, _> = own.headers.iter().cloned().collect();
             prop_assert_eq!(theirs.headers.len(), last.len());
             for (name, value) in &theirs.headers {

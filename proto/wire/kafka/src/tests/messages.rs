@@ -1,4 +1,4 @@
-//! Tests every message in every version: the other codec must decode our encoding and re-encode the same bytes.
+//! Tests every message in every version: the reference codec must decode our encoding and re-encode the same bytes.
 
 use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::messages as theirs;
@@ -127,7 +127,7 @@ fn fetch_request() {
 
 #[test]
 fn produce_response() {
-    // Versions 0 to 2 only ever get an error response, and the other codec no longer supports them.
+    // Versions 0 to 2 only ever get an error response, and the reference codec no longer supports them.
     let mut api = Api::PRODUCE;
     api.min_version = 3;
     compare::<ours::ProduceResponse, theirs::ProduceResponse>(&api);

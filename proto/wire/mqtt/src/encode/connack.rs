@@ -25,7 +25,7 @@ pub struct ConnAck<'a> {
     pub authentication_data: Option<&'a [u8]>,
 }
 
-/// For 3.x, `code` is mapped to the closest return code.
+/// Encodes a CONNACK. For 3.x, `code` is mapped to the closest return code.
 pub fn connack(
     out: &mut Vec<u8>,
     version: Version,

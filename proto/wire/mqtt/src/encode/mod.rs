@@ -109,7 +109,7 @@ pub fn topic_alias(out: &mut Vec<u8>, alias: u16) {
     u16_property(out, id::TOPIC_ALIAS, alias);
 }
 
-/// `code` is omitted for 3.x, as in PUBREC, PUBREL and PUBCOMP.
+/// Encodes a PUBACK. `code` is omitted for 3.x, as in PUBREC, PUBREL and PUBCOMP.
 pub fn puback(out: &mut Vec<u8>, version: Version, id: u16, code: ReasonCode) {
     ack(out, 0x40, version, id, code);
 }
@@ -136,7 +136,7 @@ fn ack(out: &mut Vec<u8>, first: u8, version: Version, id: u16, code: ReasonCode
     }
 }
 
-/// For 3.x, every failure code becomes 0x80.
+/// Encodes a SUBACK. For 3.x, every failure code becomes 0x80.
 pub fn suback(out: &mut Vec<u8>, version: Version, id: u16, codes: &[ReasonCode]) {
     packet(out, 0x90, |out| {
         out.extend_from_slice(&id.to_be_bytes());
@@ -153,7 +153,7 @@ pub fn suback(out: &mut Vec<u8>, version: Version, id: u16, codes: &[ReasonCode]
     });
 }
 
-/// `codes` are omitted for 3.x.
+/// Encodes an UNSUBACK. `codes` are omitted for 3.x.
 pub fn unsuback(out: &mut Vec<u8>, version: Version, id: u16, codes: &[ReasonCode]) {
     packet(out, 0xb0, |out| {
         out.extend_from_slice(&id.to_be_bytes());
@@ -168,7 +168,7 @@ pub fn pingresp(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0xd0, 0]);
 }
 
-/// 5.0 only: a 3.x server closes the connection without a DISCONNECT.
+/// Encodes a DISCONNECT. MQTT 5 only: a 3.x server just closes the connection.
 pub fn disconnect(out: &mut Vec<u8>, code: ReasonCode, reason: &str, server_reference: Option<&str>) {
     packet(out, 0xe0, |out| {
         out.push(code as u8);
@@ -178,7 +178,7 @@ pub fn disconnect(out: &mut Vec<u8>, code: ReasonCode, reason: &str, server_refe
     });
 }
 
-/// 5.0 only.
+/// Encodes an AUTH packet (MQTT 5 only).
 pub fn auth(out: &mut Vec<u8>, code: ReasonCode, method: &str, data: &[u8]) {
     packet(out, 0xf0, |out| {
         out.push(code as u8);

@@ -172,7 +172,7 @@ fn disconnect(mut reader: Reader<'_>, version: Version) -> Result<Disconnect<'_>
         reason: "",
     };
     if version == Version::V5 && !reader.is_empty() {
-        // Server-only codes are accepted: like other nonzero codes, they trigger the will.
+        // Reason codes reserved for servers are accepted: like any nonzero code, they cause the will message to be published.
         disconnect.code = reason_code(reader.u8()?)?;
         if !reader.is_empty() {
             properties(&mut reader, ALLOWED, |field| {

@@ -9,7 +9,8 @@ use crate::{
 
 const NO_FILTER: ProtocolError = ProtocolError::protocol("at least one topic filter is required");
 
-/// The specification names no reason code for packet ID 0. In these packets, other brokers report it as malformed.
+/// Reads the packet ID of a SUBSCRIBE or UNSUBSCRIBE. The specification names no reason code for ID 0; it is reported as
+/// malformed, as other brokers do.
 fn packet_id(reader: &mut Reader<'_>) -> Result<u16, ProtocolError> {
     let id = reader.packet_id();
     id.map_err(|error| ProtocolError::malformed(error.what))
@@ -107,7 +108,8 @@ impl<'a> Subscribe<'a> {
     /// Iterates over the filters; there is at least one.
     pub fn filters(&self) -> impl Iterator<Item = Filter<'a>> + use<'a> {
         let mut reader = Reader::new(self.filters);
-        // Already validated. Options that 3.x lacks are 0, which means the same in 5.0.
+        // The filters were validated during parsing. They are read as 5.0 for all versions, because the option bits that 3.x
+        // lacks are 0, which gives the 3.x behavior.
         std::iter::from_fn(move || filter(&mut reader, Version::V5).ok())
     }
 }

@@ -43,13 +43,13 @@ struct PartialFrame {
     /// Start of the current line.
     line_start: usize,
     command: Command,
-    /// 0 while the command is being read.
+    /// Offset of the first header line; 0 while the command is being read.
     headers_start: usize,
     headers_end: usize,
     /// Number of headers read so far.
     header_count: usize,
     content_length: Option<usize>,
-    /// 0 while the headers are being read.
+    /// Offset of the body; 0 while the headers are being read.
     body_start: usize,
 }
 

@@ -271,7 +271,7 @@ fn no_byte_is_searched_twice() {
     let mut parser = parser(Some(Version::V1_2));
     let mut data = b"SEND\nkind:a".to_vec();
     assert_eq!(parser.parse(&data), Ok(Parsed::Incomplete { total: 12 }));
-    // The parser would find these terminators if it rescanned old bytes.
+    // Plant terminators in bytes that were already scanned: the parser would find them only if it rescanned.
     data[8] = b'\n';
     data.extend_from_slice(b"\n\nbody");
     assert_eq!(parser.parse(&data), Ok(Parsed::Incomplete { total: 18 }));

@@ -44,7 +44,8 @@ pub const MAX_BYTES: usize = 64 << 10;
 
 /// Maximum nesting depth of parentheses, `NOT`s and unary signs.
 pub const MAX_DEPTH: usize = 64;
-/// Maximum number of full scans of header values per selector, by `LIKE` or by comparing two headers.
+/// Maximum number of full passes over header values that evaluating one selector may need (for `LIKE`, or to compare two
+/// headers). Bounds the cost per message.
 pub const MAX_SCANS: usize = 64;
 
 /// A syntax or type error in a selector.

@@ -6,7 +6,7 @@ use subtle::ConstantTimeEq as _;
 
 use super::Verifier;
 
-/// Ample for any client. Messages are held in memory before authentication, so they must be bounded.
+/// Maximum size of a client's SCRAM message, which is held in memory before authentication. Ample for any client.
 const MAX_MESSAGE_BYTES: usize = 4_096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -14,9 +14,9 @@ use crate::wire::digest;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Observed {
     Live,
-    /// The peer's current value, which replaces the local one.
+    /// The peer's stored retained value, which replaces the local one.
     Current,
-    /// The peer's current value, which this broker has or has superseded.
+    /// The peer's stored retained value, which this broker already has or has superseded, so it is dropped.
     Redundant,
     /// The message changes no local value, but may be live, so subscribers get it without the retain flag.
     Conflicting,
@@ -28,7 +28,7 @@ pub(super) enum Phase {
     #[default]
     Subscribing,
     Receiving,
-    /// Only a broker that looks up retained messages in the background has more to send.
+    /// Waiting for late retained messages, which only a broker that looks them up in the background sends.
     Lingering,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Arrival {
 #[derive(Debug)]
 struct Request {
     filter: String,
-    /// The peer's window was not full at the SUBSCRIBE, so its queue was empty.
+    /// The peer's in-flight window was not full at the SUBSCRIBE, so no live message was queued ahead of the retained ones.
     had_capacity: bool,
 }
 
@@ -55,9 +55,9 @@ pub(super) struct Snapshot {
     /// Number of `requests` that were sent before the last SUBSCRIBE packet.
     earlier: usize,
     pub(super) phase: Phase,
-    /// The peer still has a value that both brokers had.
+    /// At least one of the peer's retained values equals the local one, so the peer has not lost its retained state.
     pub(super) has_match: bool,
-    /// The ping that directly follows the last SUBSCRIBE.
+    /// The number of the PINGREQ sent directly after the last SUBSCRIBE.
     ping: u64,
     /// No earlier subscription existed, so a topic's first message counts as its stored value.
     pub(super) is_new_session: bool,
@@ -80,12 +80,13 @@ pub(super) struct Expected {
 }
 
 impl Expected {
-    /// Only this broker has a value, and not because of a local change.
+    /// Whether the peer has not returned a retained value that this broker has, although no local change explains that.
     pub(super) fn is_missing(&self) -> bool {
         !self.is_seen && self.local.digest != ABSENT && self.superseded.is_none()
     }
 
-    /// Whether the local value stays. `is_copy`: the peer's is its stored value, and not a live message.
+    /// Whether the local retained value is kept when the peer sends one with this `digest`. `is_copy` means that the peer sent
+    /// its stored value rather than a live message.
     fn prevails(&self, digest: u64, is_copy: bool) -> bool {
         digest == self.local.digest || self.superseded == Some(digest) || (self.wins_conflict && is_copy)
     }
@@ -133,7 +134,7 @@ impl Snapshot {
 }
 
 impl RetainedTracker {
-    /// Adds a topic to the snapshot that is about to be requested.
+    /// Records a topic's local retained value, for comparison with the one that the peer is about to be asked for.
     pub(super) fn expect(&mut self, topic: &str, mut local: Local, is_shared: bool) -> &mut Expected {
         let has_changed = is_shared && self.has_changed(topic, local);
         let change = self.changes.get(topic);
@@ -152,7 +153,8 @@ impl RetainedTracker {
             is_shared,
             superseded: has_changed.then(|| before.unwrap_or(ABSENT)),
             at_peer: change.and_then(Change::at_peer).or(before),
-            // A value may be absent because it expired, so a deletion removes only what the bridge knows.
+            // The local value may be absent only because it expired, so an absence wins a conflict only if the bridge recorded
+            // an outbound change.
             wins_conflict: has_changed
                 && (local.digest != ABSENT
                     || change.is_some_and(|change| change.direction == FlowDirection::Out)),
@@ -185,7 +187,8 @@ impl RetainedTracker {
         (snapshot.phase, snapshot.ping) = (Phase::Subscribing, ping);
     }
 
-    /// Outbound values and deletions were written ahead of the SUBSCRIBE, so they decide whether the peer has a value.
+    /// Updates which topics the peer is known to have a retained value for, from the outbound values and deletions written ahead
+    /// of the SUBSCRIBE.
     pub(crate) fn apply_outbound(&mut self) {
         for (topic, expected) in self.snapshot.iter_mut().flat_map(|snapshot| &mut snapshot.topics) {
             if let Some(change) = self.changes.get(topic)
@@ -223,7 +226,8 @@ impl RetainedTracker {
         }
     }
 
-    /// Returns a topic's entry, unless a value has already arrived for it, after which the session delivers every later one.
+    /// Returns a topic's comparison state, or `None` if a retained value has already arrived for it; the session then delivers
+    /// every later one.
     fn unseen(&mut self, topic: &str) -> Option<&mut Expected> {
         self.snapshot
             .as_mut()?
@@ -334,7 +338,7 @@ impl RetainedTracker {
         }
     }
 
-    /// Records that the peer has this value. If it `is_redundant`, the local one stays.
+    /// Records that the peer has the retained value with this `digest`. If `is_redundant`, the local value is kept.
     fn record_seen(&mut self, topic: &str, digest: u64, is_redundant: bool) {
         let Some(snapshot) = &mut self.snapshot else {
             return;

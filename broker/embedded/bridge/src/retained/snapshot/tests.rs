@@ -181,7 +181,8 @@ fn no_interleaving_loses_a_live_message() {
         for (before, window) in (0..=5).flat_map(|before| (1..=6).map(move |window| (before, window))) {
             for stored in ["x", ""] {
                 let mut got = delivered(stored, &live, before, window);
-                // Only a full window may add the stored copy.
+                // The stored retained copy may be delivered as an extra message only if the peer's window was full at the
+                // SUBSCRIBE.
                 if before >= window && got.len() > live.len() {
                     got.remove(before);
                 }

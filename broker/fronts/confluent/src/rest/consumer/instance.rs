@@ -1,4 +1,4 @@
-//! An instance's state and life cycle.
+//! A REST consumer instance's state and life cycle.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,13 +42,13 @@ pub(crate) struct Instance {
 
 pub(crate) struct State {
     pub(crate) stored: Stored,
-    /// `None` during a rebalance.
+    /// The assigned partitions; `None` during a rebalance.
     pub(crate) assigned: Option<BTreeSet<Partition>>,
     /// The member ID, and the generation or member epoch.
     pub(super) membership: Option<(String, i32)>,
     /// The error that prevents joining the group.
     pub(super) error: Option<Error>,
-    /// A restored instance stays out of its group until a request shows that its client is alive.
+    /// False for a restored instance, which stays out of its group until a request shows that its client is alive.
     pub(super) is_active: bool,
 }
 
@@ -186,7 +186,7 @@ impl Instance {
                 instance: Some(self.definition.member.clone()),
                 ..LeavingMember::default()
             };
-            // If this fails, the session times out.
+            // If leaving fails, the group removes the member when its session times out.
             let _ = self
                 .topics
                 .scope(&principal)

@@ -1,4 +1,5 @@
-//! Polling. Positions advance only once the response is complete, so a cancelled poll consumes nothing.
+//! Polling a consumer instance for records. Positions advance only once the response is complete, so a cancelled poll consumes
+//! nothing.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::rest::request::Context;
 
 const MAX_TIMEOUT_MS: u64 = 300_000;
 const MAX_BYTES: usize = 4 << 20;
-/// The size limit while the node's request memory is exhausted.
+/// Replaces `MAX_POLL_BYTES` as a poll's size limit while the node's request memory is exhausted.
 const REDUCED_BYTES: usize = 32 << 10;
 /// In-memory copies of each record: as read, as text, and in the response.
 const COPIES: usize = 3;

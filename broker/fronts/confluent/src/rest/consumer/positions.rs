@@ -148,8 +148,8 @@ impl Instance {
                 position.unconfirmed = position.unconfirmed.and(Some(commit.offset));
             }
         }
-        // Save after committing backwards. Otherwise later commits could match the stored `committed` again, which would revive
-        // an old seek on resume.
+        // Persist the positions after committing a lower offset. Otherwise a later commit could equal the stored `committed`
+        // again, and a resumed instance would treat its outdated stored position as valid.
         if moved_backwards {
             self.save(&state.stored).await?;
         }

@@ -1,4 +1,4 @@
-//! The body of a poll's response.
+//! Renders the JSON body of a poll's response.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! An instance's row, which is JSON. The names of its fields are part of format 5.
+//! The persisted form of a consumer instance: a JSON row, whose field names are part of on-disk format 5.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ const MAX_PATTERN_BYTES: usize = 1024;
 const MAX_COMPILED_BYTES: usize = 64 << 10;
 
 pub(crate) type Partition = (String, i32);
-/// The last pattern and its compiled form.
+/// Caches the most recent topic pattern with its compiled regex.
 pub(super) type PatternCache = Option<(String, Result<Regex>)>;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub(crate) enum Reset {
 pub(crate) enum Protocol {
     #[default]
     Classic,
-    /// KIP-848.
+    /// The consumer group protocol of KIP-848, in which the broker assigns partitions.
     Consumer,
 }
 

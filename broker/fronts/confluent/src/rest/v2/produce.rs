@@ -128,7 +128,7 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
     }))
 }
 
-/// `None` if the format needs a schema and the request has none.
+/// Returns the schema selector for keys or values; `None` if the format needs a schema and the request has none.
 fn selector(
     format: Format,
     is_key: bool,

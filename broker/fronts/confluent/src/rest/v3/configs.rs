@@ -62,7 +62,7 @@ fn describe(topic: &Resource, config: DescribedConfig) -> Value {
         .describe("KafkaTopicConfig", fields)
 }
 
-/// The topic `-` stands for all topics.
+/// Returns one config or all configs of a topic. The topic name `-` stands for all topics.
 pub(super) async fn get(context: Context) -> Reply {
     let (cluster, wanted) = (Resource::cluster(&context), context.path.config.as_ref());
     let topics = match (context.path.topic.as_str(), wanted) {

@@ -114,7 +114,7 @@ impl Group {
             .partition(*partition)
     }
 
-    /// The readable partitions that have a committed offset, largest lag first.
+    /// Returns the lag of each readable partition that has a committed offset, largest first.
     async fn lags(&self, context: &Context) -> Result<Vec<Lag<'_>>> {
         static NO_MEMBER: Member = Member {
             id: String::new(),

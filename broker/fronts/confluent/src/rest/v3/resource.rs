@@ -39,7 +39,7 @@ impl Resource {
         }
     }
 
-    /// The item `id` of the collection whose name is the plural of `noun`.
+    /// Returns the child resource at `{noun}s/{id}`. `field` is the JSON field in which responses carry its ID.
     pub(super) fn child(&self, noun: &str, field: &'static str, id: impl Display + Into<Value>) -> Self {
         let escaped = segment(&id.to_string()).to_string();
         Self {

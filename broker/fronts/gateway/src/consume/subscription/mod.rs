@@ -27,13 +27,13 @@ pub(crate) struct Options {
     pub(crate) keep: Duration,
     /// The client ID of an MQTT session.
     pub(crate) name: Option<String>,
-    /// The NATS queue group, which permissions may name.
+    /// The NATS queue group, needed to check subscribe permissions.
     pub(crate) group: Option<String>,
     /// Group members compete for live messages, so a message that has been received must not be discarded.
     pub(crate) is_shared: bool,
-    /// The next subscription gets the messages that this one leaves unsettled.
+    /// Whether messages that this subscription leaves unsettled are redelivered to a later one.
     pub(crate) is_durable: bool,
-    /// Cursors are positions in a stream, and need no subscription.
+    /// Whether the read replays a stream. Its cursors are then stream positions, which stay valid after the subscription ends.
     pub(crate) is_replay: bool,
     /// How long stored messages may take to arrive. A read waits at least this long for the first.
     pub(crate) latency: Duration,
@@ -63,7 +63,7 @@ pub(crate) struct Reader {
 #[derive(Clone)]
 pub(crate) struct Handle {
     pub(crate) token: Token,
-    /// The path of the request that created it.
+    /// The URL path of the request that created the subscription.
     pub(crate) path: Arc<str>,
     /// Boxed, because a channel allocates slots for 32 items at once.
     commands: mpsc::Sender<Box<Command>>,
@@ -238,7 +238,7 @@ impl Subscription {
                     return Ok(None);
                 };
                 match job(client).await {
-                    // A refusal leaves the session connected.
+                    // A client error (4xx) leaves the MQTT session connected.
                     Err(error) if error.status < 500 => drop(reply.send(Err(error))),
                     outcome => send_reply(reply, outcome)?,
                 }

@@ -26,7 +26,7 @@ pub(super) struct Acl {
     /// `topic` rules by user; `None` is the anonymous section.
     topics: BTreeMap<Option<String>, Vec<Rule>>,
     patterns: Vec<Rule>,
-    /// `$name.>` for each `$name` that a rule starts with.
+    /// A `$name.>` subject filter for each `$name` first level that occurs in a rule.
     namespaces: BTreeSet<String>,
     current_user: Option<String>,
 }
@@ -177,7 +177,8 @@ impl Acl {
             is_topic
         });
 
-        // Unlike in MQTT, a leading wildcard matches `$` subjects. So does a client ID such as `$JS`.
+        // Unlike in MQTT, a leading wildcard matches `$` subjects, and so can a leading placeholder (with a client ID such as
+        // `$JS`). Deny those namespaces explicitly.
         let is_wide = |first: String| first == "*.>" || first == ">.>" || has_placeholder(&first);
         if allow.iter().any(|subject| is_wide(namespace(subject))) {
             for hidden in reserved()

@@ -103,7 +103,8 @@ impl<'a> Import<'a> {
         Ok(import)
     }
 
-    /// The `auth` section for a users file that holds the imported users.
+    /// Renders the `auth` configuration section: the generated roles, and a reference to the `users_file` that holds the
+    /// imported users.
     pub fn yaml(&self, users_file: &str) -> String {
         let mut yaml = format!("auth:\n  users_file: {}\n  roles:\n", quoted(users_file));
         for (name, permissions) in &self.roles {

@@ -141,7 +141,7 @@ fn entries_by_user<'a>(
     users
 }
 
-/// The user's password hash as a YAML value.
+/// Converts the user's password hash to a YAML value, or returns why it cannot be imported.
 fn password(user: &Value) -> Result<String, String> {
     let hash = text(user, "password_hash");
     let algorithm = text(user, "hashing_algorithm");
@@ -161,7 +161,7 @@ fn password(user: &Value) -> Result<String, String> {
     Ok(quoted(&stored))
 }
 
-/// Older versions export tags as one comma-separated string.
+/// Whether the user has the tag. Older RabbitMQ versions export tags as one comma-separated string.
 fn has_tag(user: &Value, wanted: &str) -> bool {
     let listed = items(user, "tags").iter().filter_map(Value::as_str);
     listed

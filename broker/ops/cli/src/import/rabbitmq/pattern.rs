@@ -88,7 +88,7 @@ impl Pattern {
             HirKind::Look(Look::Start) => vec![vec![Piece::Start]],
             HirKind::Look(Look::End) => vec![vec![Piece::End]],
             HirKind::Look(_) => self.partial(Vec::new()),
-            // Usually a dot that was meant literally.
+            // An unescaped dot is usually meant literally, so keep only that match.
             HirKind::Class(_) if is_dot(hir) => self.partial(vec![vec![Piece::Byte(b'.')]]),
             HirKind::Class(class) => match bytes_of(class) {
                 Some(bytes) => bytes.into_iter().map(|byte| vec![Piece::Byte(byte)]).collect(),

@@ -23,10 +23,10 @@ const PREDECLARED: [&str; 6] = [
     "amq.match",
 ];
 const ALL_TOPICS: &str = ">";
-/// Direct reply-to, which goes through the default exchange and obeys only deny rules.
+/// Subjects of direct reply-to. RabbitMQ sends those replies through the default exchange; here only deny rules restrict them.
 const DIRECT_REPLIES: &str = "_INBOX.amqp.>";
 
-/// The subjects that one of the three permissions covers.
+/// The subjects granted by a `configure`, `write` or `read` permission.
 #[derive(Default)]
 struct Grant {
     queues: BTreeSet<String>,
@@ -216,7 +216,7 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// All topics that share their first word with a binding of `amq.topic`.
+    /// Returns subject filters for all topics whose first word also starts a binding key of `amq.topic`.
     fn bound_topics(&self) -> BTreeSet<String> {
         let bindings = self
             .in_vhost("bindings")
@@ -247,7 +247,8 @@ fn topics_of(keys: &Pattern) -> (BTreeSet<String>, bool) {
     (topics.into_iter().flatten().collect(), is_exact)
 }
 
-/// Returns `None` for a key that could reach `$` subjects, or that has a special meaning on either side.
+/// Converts a routing key to a subject. Returns `None` if the key could reach `$` subjects, or contains a wildcard or
+/// placeholder character (`*`, `#`, `%`).
 fn subject_of_key(key: &str) -> Option<String> {
     let is_special = key.starts_with(['$', '\0']) || key.contains(['%', '*', '#']);
     (!is_special).then(|| escaped(key, address::dotted_to_subject).replace('\0', "%c"))

@@ -125,7 +125,7 @@ async fn add_subscribers(service: &Service, account: &Account, subject: &str, fo
         delivered,
     } in subscribers
     {
-        // The NATS clients of the gateway and of fixtures belong to no frontend.
+        // The in-process NATS clients of the HTTP gateway and of fixtures belong to no frontend, so they are not in `clients`.
         let mut node = clients
             .get(&conn)
             .cloned()

@@ -1,4 +1,4 @@
-//! Builds a flow's nodes and edges, each once.
+//! Builds the flow graph, without duplicate nodes or edges.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -25,7 +25,7 @@ impl Link {
 }
 
 impl FlowNode {
-    /// `key` is unique among the nodes of its kind.
+    /// Creates a node whose ID is derived from `kind` and `key`. `key` must be unique among the nodes of that kind.
     pub(super) fn new(kind: FlowKind, key: &str, name: &str) -> Self {
         Self {
             id: node_id(kind, key),

@@ -87,7 +87,7 @@ fn add_observations(
         .into_iter()
         .for_each(|observation| all.extend(observation));
     for (id, streams) in partitions {
-        // A sum that lacks a partition would show up as a jump in the rate.
+        // Report totals only if every partition was measured: a partial sum would show up as a jump in the rate.
         let measures: Option<Vec<&Measure>> = streams.iter().map(|stream| all.measures.get(stream)).collect();
         let (Some(node), Some(measures)) = (graph.node(id), measures) else {
             continue;

@@ -65,7 +65,8 @@ pub(super) struct Trace<'a> {
     routes: Arc<Routes>,
     steps: VecDeque<Step>,
     published: HashSet<(String, bool, Option<StreamId>)>,
-    /// The topic that the message is produced to. Only there can a record lack a key.
+    /// The Kafka topic that the message is produced to. Only there can a record lack a key; in other topics the key defaults to
+    /// the subject.
     entry_topic: Option<String>,
     pub(super) graph: Graph,
     pub(super) request: Observe,
@@ -375,7 +376,8 @@ impl<'a> Trace<'a> {
         Some(())
     }
 
-    /// The destination that a stream belongs to, and whether the user may read the message there.
+    /// Returns the flow node for the queue, topic, bucket or stream that `stream` backs, and whether the user may read the
+    /// message there.
     fn describe(&self, stream: &StreamRef, topic: Option<&Topic>, subject: &[u8]) -> (FlowNode, bool) {
         let node = |kind, protocol, name: &str, detail| FlowNode {
             protocol: Some(protocol),

@@ -32,7 +32,7 @@ type Partitions = BTreeSet<(TopicId, i32)>;
 
 const JOIN_EPOCH: i32 = 0;
 const LEAVE_EPOCH: i32 = -1;
-/// A static member is restarting, and its partitions stay reserved for it.
+/// The epoch with which a static member announces a restart. Its partitions stay reserved for it.
 const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// Maximum heartbeat interval, and the shorter one for a member that is still reconciling.
@@ -110,7 +110,7 @@ impl AssignedGroup {
         }
     }
 
-    /// Returns `None` if the row is invalid.
+    /// Rebuilds a group from its stored form. Returns `None` if that is invalid.
     pub(crate) fn restore(stored: Stored, now: Instant, session: Duration) -> Option<Self> {
         let mut group = Self {
             epoch: stored.epoch,
@@ -266,7 +266,7 @@ impl AssignedGroup {
         }
     }
 
-    /// A member may commit with any epoch since its last revocation.
+    /// Checks that a member may commit offsets with `epoch`: any epoch since its last revocation is valid.
     pub(crate) fn may_commit(&self, member: &str, epoch: i32) -> Result<(), ErrorCode> {
         let member = self.members.get(member).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         match (member.min_commit_epoch..=member.epoch).contains(&epoch) {
@@ -290,7 +290,7 @@ impl AssignedGroup {
         }
     }
 
-    /// `name` resolves a topic ID, if the requester may see the topic.
+    /// Builds the group's `ConsumerGroupDescribe` entry. `name` resolves a topic ID, if the requester may see the topic.
     pub(crate) fn describe(
         &self,
         group: &str,

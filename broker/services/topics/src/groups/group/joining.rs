@@ -115,7 +115,8 @@ impl Group {
             .is_some_and(|member| member.protocols == protocols)
     }
 
-    /// Compares only topics, because the rest of a subscription, such as the owned partitions, differs after any restart.
+    /// Whether a rejoining member subscribes to the same topics as before. The rest of a subscription, such as the owned
+    /// partitions, differs after any restart.
     fn has_same_topics(&self, id: &str, request: &JoinGroupRequest) -> bool {
         let before = self
             .members

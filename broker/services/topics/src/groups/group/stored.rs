@@ -8,7 +8,8 @@ use wire_kafka::messages::GroupProtocol;
 use super::{Caller, Group, Member, State};
 
 impl Group {
-    /// Leaves out new members of an unfinished rebalance: they own nothing, and may not even know their IDs.
+    /// Converts the group to its stored form. New members of an unfinished rebalance are left out: they own nothing, and may not
+    /// even know their IDs.
     pub(crate) fn stored(&self) -> ClassicGroup {
         let is_stable = self.state == State::Stable;
         let protocol = |GroupProtocol { name, metadata }| MemberProtocol { name, metadata };

@@ -10,8 +10,8 @@ use crate::matching::overlap;
 use crate::meta::StreamRecord;
 
 impl Streams {
-    /// The streams that fill up, directly or through others, while `stream` takes no copies. A copy from `stream` to one of
-    /// them closes a [cycle](crate::command::Cycle). It visits all streams of the account.
+    /// Returns the streams that fill up, directly or through others, while `stream` refuses republished or mirrored copies. A
+    /// copy from `stream` to one of them closes a [cycle](crate::command::Cycle). This scans all streams of the account.
     pub fn upstream(&self, stream: &StreamRef) -> Vec<StreamId> {
         let may_wait = |record: &&Arc<StreamRecord>| {
             record.config.republish.is_some() || record.config.retention != Retention::Limits
@@ -39,7 +39,7 @@ fn waits_for(sender: &StreamConfig, destination: &StreamConfig) -> bool {
     is_held
         || sender.active_republish().is_some_and(|republish| {
             let output = republish.transform.output_filter();
-            // The filters of a topic are unknown in this crate, so they may match.
+            // A Kafka topic's subject filters (`mainstem.from`) cannot be parsed in this crate, so assume that they match.
             destination.metadata.contains_key("mainstem.from")
                 || destination
                     .subjects

@@ -20,7 +20,7 @@ use crate::{Streams, from_storage};
 
 /// A committed message that is to be republished.
 pub struct Outgoing {
-    /// Its `last_seq` is the sequence of the previous message on its subject.
+    /// The stored message. Its `last_seq` is the sequence of the previous message on its subject.
     pub message: StoredMessage,
     pub origin: Origin,
     pub destination: Bytes,

@@ -211,8 +211,8 @@ impl Rebalancer<'_> {
         groups.filter(has_replica).count()
     }
 
-    /// Picks the node for a new replica. It prefers a zone with room, then the node most similar to the leaving one (by name and
-    /// address, then by tags), then the least loaded.
+    /// Picks the node for a new replica. It prefers a zone that does not yet hold its share of the group, then the node most
+    /// similar to the leaving one (by name and address, then by tags), then the least loaded.
     fn substitute(
         &self,
         members: &BTreeSet<u64>,

@@ -14,7 +14,7 @@ use crate::peers::LeaderReport;
 use crate::peers::client_only::{CapturePage, CapturedSubjects};
 use crate::types::{StreamInfo, StreamSummary};
 
-/// Maximum groups per response. The next constant limits the members of each.
+/// Maximum groups per response. `MAX_NODES` limits the members of each.
 const MAX_GROUPS: u64 = 1 << 16;
 const MAX_NODES: u64 = 1024;
 

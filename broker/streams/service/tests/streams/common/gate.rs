@@ -24,7 +24,7 @@ pub struct GatedLog {
 #[derive(Default)]
 struct State {
     is_closed: bool,
-    /// Entries below this index count as on disk.
+    /// Entries below this index are treated as uncached, so reading them blocks while the gate is closed.
     on_disk_below: u64,
     read: std::collections::HashSet<u64>,
     timed_out: bool,

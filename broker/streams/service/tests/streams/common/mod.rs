@@ -62,7 +62,7 @@ struct Recorded {
     unsubscribed: HashSet<String>,
     letters: Vec<(u64, Cause)>,
     dead_count: u64,
-    /// Leaves dead letters unsettled.
+    /// Whether to leave dead letters unsettled, so that the queue retries them.
     refuses_letters: bool,
     wakers: Vec<Waker>,
 }

@@ -12,7 +12,7 @@ use crate::machine::{Commands, IdMark, MoveState, OutgoingMove, View};
 
 const DONE: Outcome = Outcome::Done { removed: 0 };
 
-/// Small, so that a move takes many pieces.
+/// Bytes copied per step. Small, so that a move takes many steps.
 const PIECE_BYTES: usize = 40;
 
 struct Move {

@@ -129,7 +129,7 @@ proptest! {
     #[test]
     fn transactions_are_seen_whole_or_not_at_all(steps in prop::collection::vec((0..14_u8, 0..3_usize, 1..6_u32), 0..90)) {
         let (mut harness, mut authors) = (Harness::with_streams(1), <[ModelWriter; 3]>::default());
-        // `there` maps each live sequence to its producer timestamp.
+        // `there` maps the sequence of each message still in the stream to its producer timestamp.
         let (mut there, mut start, mut last) = (BTreeMap::new(), 1, 0);
         for (moves, (what, who, count)) in (1..).zip(steps) {
             let (author, writer) = (&mut authors[who], Writer { id: who as u64, epoch: 0 });
@@ -154,7 +154,7 @@ proptest! {
                     (last, author.ended, author.open) = (last + 1, author.ended + 1, None);
                     prop_assert_eq!(harness.mark(writer, author.ended, kind), DONE);
                 }
-                // Late markers.
+                // Markers for a transaction that has already ended: a begin is fenced, and an abort has no effect.
                 (7, _) => {
                     prop_assert_eq!(harness.mark(writer, author.ended, MarkerKind::Begin), refused(WriterRefusal::Fenced));
                     prop_assert_eq!(harness.mark(writer, author.ended, MarkerKind::Abort), DONE);

@@ -34,7 +34,8 @@ pub enum RestoreCommand {
         next_id: u64,
     },
     Stage(Staged),
-    /// Refused unless `count` streams are staged. A negative `max_streams` is no limit.
+    /// Makes all streams staged under `token` visible by name. Refused unless there are exactly `count`. A negative
+    /// `max_streams` is no limit.
     Publish {
         token: u64,
         count: u64,

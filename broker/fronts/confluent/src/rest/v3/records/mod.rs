@@ -22,7 +22,7 @@ use crate::rest::request::{Context, Lenient, List, parse};
 
 /// Maximum number of records submitted together.
 const MAX_RECORDS: usize = 1000;
-/// Maximum number of submissions per request stream that await their commit.
+/// Maximum number of submitted batches per streaming request that may await their commit at once.
 const PIPELINE: usize = 4;
 
 /// Splits a request body into JSON objects.

@@ -19,7 +19,8 @@ use super::{
 /// Limits on the compiled size of a subscription pattern, and on the number of named topics.
 pub(crate) const MAX_PATTERN_BYTES: usize = 1 << 20;
 const MAX_TOPICS: usize = 10_000;
-/// Most patterns compile within this, and are accounted as such.
+/// Memory charged for a subscription pattern that compiles within this size, as most do. Others are charged
+/// [`MAX_PATTERN_BYTES`].
 const SMALL_PATTERN_BYTES: usize = 16 << 10;
 /// Minimum interval between matching a pattern against all topics.
 const PATTERN_REFRESH_INTERVAL: Duration = Duration::from_secs(3);
@@ -45,7 +46,7 @@ pub(super) struct Member {
     pub(super) epoch: i32,
     /// The epoch in its last heartbeat. It may have missed the responses since then.
     reported_epoch: i32,
-    /// The member has lost no partition since this epoch.
+    /// The earliest epoch with which the member may commit: it has lost no partition since then.
     pub(super) min_commit_epoch: i32,
     pub(super) target: Partitions,
     assigned: Partitions,

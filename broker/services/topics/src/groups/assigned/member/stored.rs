@@ -55,7 +55,7 @@ impl Member {
         }
     }
 
-    /// Adds the member's partitions to `held`.
+    /// Rebuilds a member from its stored form, and adds its partitions to `held`.
     pub(crate) fn restore(
         stored: AssignedMember,
         now: Instant,
